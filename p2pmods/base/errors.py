@@ -22,7 +22,7 @@ _MAX_HINTS: Final = 8  # that are printed for one message
 
 # The reasons that a node reports when its user has turned off peer sharing.
 MESH_OFF: Final = "`--no-mesh` or `mesh = false` is set"
-NO_SWARM: Final = "this node has left the public swarm and is in no team"
+NO_SWARM: Final = "this node is in no team"
 SUMDB_OFF: Final = "the checksum database is off, so modules from peers cannot be verified"
 
 

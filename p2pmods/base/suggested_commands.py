@@ -26,8 +26,8 @@ def suggest(command: str) -> str:
 
 
 def setup_hint() -> str:
-    """Return the advice for a machine that is not set up. It omits `init`, which shares with the whole network."""
-    return f"run `{suggest('team create NAME')}` to create a team, or `{suggest('join INVITE')}` to join one"
+    """Return the advice for a machine that is not set up. It omits `init` and `start`, which open it to the LAN."""
+    return f"run `{suggest('on')}` to set up this machine, or `{suggest('join INVITE')}` to join a team"
 
 
 def set_node_selector(before: str, after: str) -> None:

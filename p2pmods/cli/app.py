@@ -51,8 +51,8 @@ COMMANDS: Final = (
     LazyCommand("hash", "cache.hash.hash_zip", "Print the go.sum hash of a module zip."),
     LazyCommand("setup", "machine.setup.setup", "Configure the `go` command to use p2pmods."),
     LazyCommand("off", "machine.on_off.off", "Turn p2pmods off, and keep its cache and your team."),
-    LazyCommand("on", "machine.on_off.on", "Turn p2pmods on again."),
-    LazyCommand("start", "lifecycle.service.start", "Start the node in the background."),
+    LazyCommand("on", "machine.on_off.on", "Set up this machine without a team, or turn p2pmods on again."),
+    LazyCommand("start", "lifecycle.service.start", "Start only the node; before setup, it is open to the LAN."),
     LazyCommand("stop", "lifecycle.service.stop", "Stop the running node."),
     LazyCommand("restart", "lifecycle.service.restart", "Restart the node, or start it if it is stopped."),
     LazyCommand("logs", "lifecycle.logs.show", "Show the node's log."),
@@ -122,12 +122,12 @@ COMMANDS: Final = (
 )
 # The sections of `--help`, and those that `help --all` adds. Every command is in one of them.
 SECTIONS: Final = {
-    "Get started": ("team", "join", "status", "open", "doctor"),
+    "Get started": ("on", "team", "join", "share", "status", "open", "doctor"),
     "Build": ("projects", "run", "get", "check", "why", "publish"),
-    "Manage": ("start", "stop", "on", "off", "config", "clean", "uninstall", "help"),
+    "Manage": ("start", "stop", "off", "config", "clean", "uninstall", "help"),
 }
 MORE_SECTIONS: Final = {
-    "Share": ("build-cache", "export", "import", "share", "token", "pause", "resume"),
+    "Share": ("build-cache", "export", "import", "token", "pause", "resume"),
     "Inspect and repair": ("alarms", "logs", "peers", "offered", "verify", "rm", "hash", "demo", "version"),
     "Low-level": ("init", "up", "restart", "service", "setup", "swarm"),
 }
@@ -162,9 +162,10 @@ def app(ctx: click.Context, version: bool, licenses: bool) -> None:
     verified by its checksum, and keep building when the internet is down.
 
     Examples:
-      p2pmods team create office     # set up this machine and create a team
-      p2pmods join INVITE            # set up each of the other machines
-      p2pmods team setup             # repeat or repair the setup later
+      p2pmods on                     # try it alone, closed to the LAN
+      p2pmods team create office     # share modules with a team
+      p2pmods join INVITE            # set up each teammate's machine
+      p2pmods share                  # serve a class that has only Go
       p2pmods help --all             # list every command
     """
     if version:

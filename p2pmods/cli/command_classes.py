@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 # Commands that people expect, and the advice for each.
 _COMMAND_HINTS: Final = {
     **dict.fromkeys(("down", "quit"), ("stop the node", "stop")),
-    "serve": ("start the node", "start"),
-    "install": ("set up this machine and create a team", "team create NAME"),
+    "serve": ("turn p2pmods on", "on"),
+    "install": ("set up this machine", "on"),
     "invite": ("print a team's invite", "team invite"),
     "leave": ("leave a team", "team leave"),
     "log": ("read the node's log", "logs"),
@@ -52,7 +52,7 @@ class _HelpFormatter(click.HelpFormatter):
 
     def getvalue(self) -> str:
         # click splits even a single word if it is wider than its column.
-        text = CODE_SPAN.sub(lambda span: re.sub(r"\n *", "", span[0]), super().getvalue())
+        text = re.sub("`[^`]*`", lambda span: re.sub(r"\n *", "", span[0]), super().getvalue())
         return text.translate(str.maketrans(_MASKS, _BREAKS))
 
 
@@ -62,6 +62,8 @@ def _mask_commands(text: str) -> str:
 
 
 class _Context(click.Context):
+    """The context through which click finds the formatter."""
+
     formatter_class = _HelpFormatter
 
 

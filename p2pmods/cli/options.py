@@ -51,11 +51,11 @@ json_option = click.option("--json", "as_json", is_flag=True, help="Print the re
 public_option = click.option("--public", is_flag=True, help="Also share public modules with nodes outside the team.")
 build_cache_option = click.option(
     "--build-cache/--no-build-cache",
-    default=None,
+    default=False,
     help=with_default(
         "Share compiled packages with the team. This trusts teammates to run code as you, and adds -trimpath to "
         "GOFLAGS.",
-        "ask on a terminal, otherwise no",
+        "no",
     ),
 )
 yes_option = click.option("-y", "--yes", "skip_confirmation", is_flag=True, help="Do not ask for confirmation.")

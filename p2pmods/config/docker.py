@@ -126,8 +126,9 @@ def build_advice(url: str) -> str:
     advice = "add `ARG GOPROXY` to your Dockerfile, and build with"
     if is_ufw_enabled():
         return (
-            f"{advice} `docker build --network host --build-arg GOPROXY={quoted(url)} .`; that passes ufw, but lets the "
-            f"build reach this machine's local ports and private modules (`{suggest('doctor')}` has an alternative)"
+            f"{advice} `docker build --network host --build-arg GOPROXY={quoted(url)} .`; that passes ufw, but lets "
+            f"the build reach this machine's local ports and private modules "
+            f"(`{suggest('doctor')}` has an alternative)"
         )
     return f"{advice} `docker build --build-arg GOPROXY={quoted(url)} .`"
 

@@ -79,11 +79,11 @@ def mesh_problem(config: Config, memberships: Memberships | None = None) -> Prob
         return None
     if problem := memberships.unset_team:
         return problem
-    if has_custom_sumdb(config):
-        return Problem(CUSTOM_SUMDB, f"create a team with `{suggest('team create NAME')}`, or join one")
+    advice = f"create a team with `{suggest('team create NAME')}`, or join one"
     if not memberships.public:
-        advice = f"join a team, or rejoin the public swarm with `{suggest('swarm join public')}`"
         return Problem(NO_SWARM, advice, Code.TURNED_OFF)
+    if has_custom_sumdb(config):
+        return Problem(CUSTOM_SUMDB, advice)
     return None
 
 

@@ -34,7 +34,6 @@ PROSE = (
     "ask an administrator to run `p2pmods team approve ",  # likewise
     "on the machine that created the invite, run `p2pmods start` and `p2pmods doctor`",  # likewise
     "have them build with `p2pmods run -- go ...`",  # likewise
-    "commands need `p2pmods run`",
     "it needs `p2pmods run` wherever",
     "made by `p2pmods team create`",
     "that `p2pmods team create` printed",

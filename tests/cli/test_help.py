@@ -70,7 +70,7 @@ def test_the_top_level_help_says_what_p2pmods_is() -> None:
 
 def test_the_help_lists_the_commands_for_a_new_user_first() -> None:
     section = help_text("p2pmods").partition("\nGet started:\n")[2].partition("\n\n")[0]
-    assert [line.split()[0] for line in section.splitlines()][:3] == ["team", "join", "status"]
+    assert [line.split()[0] for line in section.splitlines()][:4] == ["on", "team", "join", "share"]
 
 
 def listed_commands(text: str) -> list[str]:
@@ -176,7 +176,7 @@ def test_a_command_without_node_flags_does_not_mention_them() -> None:
         ("status --json=yes", "flag --json does not take a value", "status --help"),
         ("status --data=", "invalid value for --data: the directory name is empty", "status --help"),
         ("stop now", "unexpected extra argument (now)", "stop --help"),
-        ("serve", "unknown command 'serve'", "start"),
+        ("serve", "unknown command 'serve'", "on"),
         ("quit", "unknown command 'quit'", "stop"),
         ("go build", "unknown command 'go'", "run -- go build ./..."),
         ("alarms 3f9a", "unknown command '3f9a'", "alarms show ID"),

@@ -95,7 +95,7 @@ class StoppedNode(TypedClient):
 def opened_store(data: Path, config: Config | None, *, may_create: bool = False) -> closing[Store]:
     """Open the store in `data` with the rules and signers of `config` and its teams. Raises NoStore."""
     if not may_create and not (data / "modules").is_dir():
-        raise NoStore(f"the cache is empty: no node has used {data} yet\nhint: start one with `{suggest('start')}`")
+        raise NoStore(f"the cache is empty: no node has used {data} yet\nhint: set one up with `{suggest('on')}`")
     rules, signers = (Rules(), Signers()) if config is None else _rules_and_signers(data, config)
     return closing(Store.open(data, limits=StoreLimits(), rules=lambda: rules, signers=lambda: signers))
 

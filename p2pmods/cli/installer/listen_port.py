@@ -55,6 +55,7 @@ class Caller(Enum):
     """What needs the port."""
 
     SETUP = auto()  # a command that sets up `go` or the service
+    FIRST_START = auto()  # one that installs a new service, and prints its address
     FOREGROUND = auto()  # `p2pmods up`
     SERVICE = auto()  # the service's node, if its manager has passed it no socket
 
@@ -72,7 +73,8 @@ def ensure_free_port(flags: Mapping[str, object], caller: Caller = Caller.SETUP)
     except OSError:
         return  # The command itself reports the unusable directory or the port.
     cause = "may belong to another user" if is_free(old_port) else "is in use by another user or program"
-    echo_err(f"p2pmods: port {old_port} {cause}, so your node uses port {port} from now on")
+    if caller is not Caller.FIRST_START:
+        echo_err(f"p2pmods: port {old_port} {cause}, so your node uses port {port} from now on")
     move_goproxy(data, old_port, port)
     if caller is not Caller.SERVICE and goproxy_port(data) in (None, port):  # See `follow_service_node`.
         move_socket(data, Address(DEFAULT_HOST, port))

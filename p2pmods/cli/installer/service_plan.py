@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.base.errors import UserError
+from p2pmods.base.errors import UserError, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.onefile import install_directory
 from p2pmods.cli.client.control_api import RunningNode, find_node
@@ -26,6 +26,7 @@ from p2pmods.cli.installer.service.settings import (
     write_settings,
 )
 from p2pmods.cli.installer.service.systemd_unit_lookup import unit_of
+from p2pmods.cli.terminal.output import first_few
 from p2pmods.store.datadir.node_leases import is_leased
 
 if TYPE_CHECKING:
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
     from p2pmods.config import Config
 
 START_STEP: Final = "Start the node"
+MAX_NAMED_VARIABLES: Final = 2  # `service status` lists them all.
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,12 +120,16 @@ def _compare(
     if node is not None:
         lines = ["Restart the running node" if is_installed else f"{action}, replacing the running node"]
     if settings.environ.keys() - {"PATH"} and (before is None or before.environ != settings.environ):
-        lines.append(
-            f"Save these variables for the node, in a file that only you can read: {settings.variable_names}"
-        )
+        names = sorted(settings.environ, key=_by_sensitivity)
+        lines.append(f"Save variables in a private file: {printable(first_few(names, MAX_NAMED_VARIABLES))}")
     if before is not None and before.data != settings.data:
         lines.append(f"Replace the service that uses the data directory {before.data}")
     return ServicePlan(settings, config, lines)
+
+
+def _by_sensitivity(name: str) -> tuple[bool, str]:
+    """Sort the variables that are likely to contain credentials first."""
+    return not any(word in name.upper() for word in ("TOKEN", "SECRET", "KEY", "PASSWORD")), name
 
 
 def _is_current(node: RunningNode, settings: ServiceSettings, config: Config) -> bool:

@@ -67,7 +67,7 @@ from p2pmods.cli.terminal.output import (
 )
 from p2pmods.config.off_record import is_off
 from p2pmods.config.setup_record import read_setup_record
-from p2pmods.config.values import DEFAULT_HOST
+from p2pmods.config.values import DEFAULT_HOST, PUBLIC_SWARM
 from p2pmods.store.datadir.node_leases import is_leased
 
 if TYPE_CHECKING:
@@ -118,7 +118,13 @@ def install(flags: Mapping[str, object]) -> None:
         hints.append(setup_advice(data, "make the `go` command use the node"))
     echo("Installed the service. It starts the node at login and restarts it after a crash.")
     print_rows(rows)
+    _print_if_open(node)
     print_messages(hint_lines(*hints))
+
+
+def _print_if_open(node: RunningNode) -> None:
+    if any(swarm["name"] == PUBLIC_SWARM.name for swarm in node.get("swarms")["swarms"]):
+        echo("It is open to the LAN: any p2pmods node can see and download the public modules that you use.")
 
 
 def _apply(plan: ServicePlan) -> RunningNode:
@@ -172,7 +178,8 @@ def start_quietly() -> None:
 @data_option
 def start(data: Path | None) -> None:
     """Uses the service if one is installed. Does nothing if the node is running, and does not make
-    the `go` command use it.
+    the `go` command use it. On a machine that is not set up, the node shares public modules with any node on the
+    LAN. `p2pmods on` sets up one that is closed to the LAN.
 
     Examples:
       p2pmods start
@@ -181,6 +188,7 @@ def start(data: Path | None) -> None:
     _check_not_off(directory)
     node, is_new = _ensure_running(directory)
     echo(f"{'Started the node. It is' if is_new else 'The node is already'} running at {node.api}.")
+    _print_if_open(node)
     if is_new and read_setup_record(directory) is None:
         echo(f"hint: {setup_advice(directory, 'make `go` use it and to start it at login')}")
     elif not is_new:
@@ -236,6 +244,8 @@ def status(*, as_json: bool) -> int:
         rows = [*([("Service", location)] if location else []), ("Node", running), ("Data directory", str(data))]
         if held is not None:
             rows.insert(1, ("Socket", f"{held} (stays open while the node is stopped)"))
+        if settings is not None:
+            rows.append(("Variables", settings.variable_names))
         print_rows(rows)
         if location is None:
             echo(f"hint: {start_hint(data) if is_off(data) else setup_advice(data, 'install the service')}")

@@ -356,7 +356,7 @@ def _limit_text(held: CacheReport) -> str:
 
 def _next_steps(config: Config, *, has_mesh: bool) -> list[tuple[str, str]]:
     is_set_up = read_setup_record(config.data) is not None
-    setup = "team setup" if is_set_up_or_in_team(config.data) else "team create NAME"
+    setup = "team setup" if is_set_up_or_in_team(config.data) else "on"
     steps = [
         ("Try a build", "run -- go build ./..."),
         ("Turn p2pmods off", "off") if is_set_up else ("Use for all builds", setup),

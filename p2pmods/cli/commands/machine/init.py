@@ -1,4 +1,4 @@
-"""`p2pmods team create`, `join`, `team setup` and `init`: set up a machine in one step, or leave it as it was.
+"""`p2pmods team create`, `join`, `team setup`, `init` and the first `on`: set up a machine, or leave it as it was.
 
 The order of the steps keeps `go` working even if this process is killed:
 
@@ -45,7 +45,7 @@ from p2pmods.cli.installer import build_cache
 from p2pmods.cli.installer.apply import Outcome, apply
 from p2pmods.cli.installer.go.goprivate import shared_via_git
 from p2pmods.cli.installer.rollback import Rollback
-from p2pmods.cli.installer.service import lifecycle, lingering
+from p2pmods.cli.installer.service import lifecycle
 from p2pmods.cli.installer.service.activation import start_hint
 from p2pmods.cli.installer.service.environment import variable_problems
 from p2pmods.cli.installer.service.managers import background_advice
@@ -61,13 +61,12 @@ from p2pmods.cli.options import (
     yes_option,
 )
 from p2pmods.cli.report.mesh import teammates_text
-from p2pmods.cli.terminal.output import confirm, echo, print_messages, print_rows, require_yes, warn
+from p2pmods.cli.terminal.output import echo, hint_lines, print_messages, print_rows, require_yes, warn
 from p2pmods.config import joined_swarms, setup_record
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, read_memberships
 from p2pmods.config.load import has_custom_sumdb
 from p2pmods.config.off_record import is_off
-from p2pmods.config.setup_record import PrivateVia
 from p2pmods.config.tickets import DEFAULT_LIFETIME
 from p2pmods.node.control.team_health import membership_problems
 from p2pmods.node.control.verdict import PUBLIC
@@ -80,6 +79,7 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.team import IssuedInvite
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.cli.commands.machine.init_plan import Plan, TeamChange
+    from p2pmods.config.setup_record import PrivateVia
 
 
 @click.argument("team", metavar="[TEAM]", required=False)
@@ -94,7 +94,7 @@ def init(
     patterns: str | None,
     *,
     public: bool,
-    build_cache: bool | None,
+    build_cache: bool,
     skip_confirmation: bool,
 ) -> None:
     """Starts a node as a background service and makes the `go` command use it. Without TEAM, the node shares public
@@ -125,7 +125,7 @@ def join(
     private_via: PrivateVia | None,
     *,
     public: bool,
-    build_cache: bool | None,
+    build_cache: bool,
     skip_confirmation: bool,
 ) -> None:
     """Starts a node as a background service, joins the team and makes the `go` command use the node. INVITE is
@@ -153,7 +153,7 @@ def create_team(
     private_via: PrivateVia | None,
     *,
     public: bool,
-    build_cache: bool | None,
+    build_cache: bool,
     skip_confirmation: bool,
 ) -> None:
     """Starts a node as a background service, makes the `go` command use it, and prints the command that teammates run
@@ -187,7 +187,7 @@ def set_up_machine(request: Request, *, skip_confirmation: bool) -> None:
         print_consequences(plan)
     require_yes(skip=skip_confirmation or not steps)
     if may_ask:
-        plan = _ask_about_build_cache(ask_about_private_modules(plan))
+        plan = ask_about_private_modules(plan)
     if steps := plan.steps():
         echo()
     _carry_out(plan, "p2pmods is ready." if steps else "p2pmods is already set up.")
@@ -220,20 +220,29 @@ def _carry_out(plan: Plan, success: str) -> None:
             raise UserError("the node is not on its configured port", hint=f"run `{suggest('stop')}`, then try again")
         swarms = node.get("swarms")["swarms"]
         settings = plan.service.settings
-        problems = [*variable_problems(plan.service.config, settings.environ), plan.go.restart_request()]
-        warnings += [*(f"warning: {item}" for item in problems if item), *outcome.messages, *setup_warnings(done)]
+        problems = variable_problems(plan.service.config, settings.environ)
+        warnings += [*(f"warning: {item}" for item in problems), *outcome.messages, *setup_warnings(done)]
         if plan.enables_build_cache:  # This comes last, because it undoes only its own failure.
             build_cache.turn_on(data, trimpath=True)
     record_use(Path(), data)
     joined = next(swarm for swarm in swarms if swarm["name"] == invite.name) if invite and request.invite else None
-    print_messages([_pending_text(outcome, joined) or success])
+    pending = _pending_text(outcome, joined)
+    print_messages([pending or success])
     print_rows(_result_rows(plan, node, swarms))
-    advice = [background_advice()] if settings.is_background else lingering.hints(settings)
-    print_messages([*dict.fromkeys(warnings), *(f"hint: {text}" for text in (*advice, *_hints(plan, joined)))])
+    print_messages([*dict.fromkeys(warnings), *hint_lines(*_hints(joined))])
+    if (restart := plan.go.restart_request()) is not None:
+        echo(f"\nNext, {restart.hint}: {restart.text}.")
+    elif request.name is None and pending is None:
+        echo(f"\nNext, use `go` as usual. To see what builds offline, run `{suggest('projects')}`.")
+    _print_invitation(request, invite, issued)
+
+
+def _print_invitation(request: Request, invite: PrivateSwarm | None, issued: IssuedInvite | None) -> None:
+    """Say how teammates join the team that the request names, if it names one."""
     if issued is not None:
         echo(
-            "\nThis is the team's recovery code. You need it to add or replace an administrator. It is not stored, "
-            "so keep it safe:"
+            "\nYou administer the team. Save this recovery code, which is not stored. You need it to add or replace "
+            "an administrator:"
         )
         print(f"{request.recovery_code}\n")
         print_invite(issued)
@@ -284,18 +293,6 @@ def repeat_for_team(
         flags, team_name, public=memberships.public if public is None else public, private_via=private_via
     )
     set_up_machine(request, skip_confirmation=skip_confirmation)
-
-
-def _ask_about_build_cache(plan: Plan) -> Plan:
-    """For a new team, ask whether to share compiled packages."""
-    is_new_team = plan.team is not None and plan.team.current is None
-    if not is_new_team or plan.request.build_cache is not None or is_on(plan.service.config.data):
-        return plan
-    echo(
-        "\nTeammates can also share compiled packages, which speeds up cold builds and adds -trimpath to GOFLAGS. "
-        "No checksum covers them, so a teammate could run code as you."
-    )
-    return replace(plan, enables_build_cache=confirm("Share compiled packages?"))
 
 
 def _warn_if_stopped(data: Path) -> None:
@@ -409,6 +406,8 @@ def _result_rows(plan: Plan, node: RunningNode, swarms: list[SwarmReport]) -> It
     data = plan.service.config.data
     place = "in the background" if plan.service.settings.is_background else "as a service"
     yield "Node", f"running {place} at {node.api}"
+    if plan.service.settings.is_background:
+        yield "Autostart", f"none; {background_advice()}"
     if direct := shared_via_git(data, os.environ):
         yield "Go", f"uses the node, and your Git host for {direct}"
     else:
@@ -436,10 +435,8 @@ def _teammates_text(swarm: SwarmReport) -> str:
     return "not joined yet, because no teammate has answered" if is_pending else teammates_text(swarm)
 
 
-def _hints(plan: Plan, joined: SwarmReport | None) -> Iterator[str]:
+def _hints(joined: SwarmReport | None) -> Iterator[str]:
     if joined is not None and "membership" in joined:
         yield from (item.hint for item in membership_problems(joined["name"], joined["membership"]))
     elif joined is not None and not joined["members"]:
         yield f"the node keeps looking for teammates; if some are online, run `{suggest('doctor')}`"
-    if plan.route is PrivateVia.NODE and not plan.go.is_empty:
-        yield "if you override GOPROXY for a command, set GONOPROXY too, or `go` sends private paths to that proxy"

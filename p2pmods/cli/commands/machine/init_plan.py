@@ -40,8 +40,9 @@ if TYPE_CHECKING:
 class Request:
     """The arguments of `init` or `join`. At most one of `name`, `invite` and `accepted` is set.
 
-    `build_cache` and `private_via` are None if the user has not chosen. `team create` adds a `recovery_code` to the
-    `name`, and `team policy accept` passes the team with the `accepted` patterns.
+    `private_via` is None if the user has not chosen. `team create` adds a `recovery_code` to the
+    `name`, and `team policy accept` passes the team with the `accepted` patterns. `on` sets `is_alone`, which
+    keeps the node out of the public swarm.
     """
 
     flags: Mapping[str, object]
@@ -49,10 +50,11 @@ class Request:
     private: str | None = None
     invite: str | None = None
     public: bool = False
-    build_cache: bool | None = None
+    build_cache: bool = False
     recovery_code: str = field(default="", repr=False)
     accepted: PrivateSwarm | None = None
     private_via: PrivateVia | None = None
+    is_alone: bool = False
 
     @property
     def is_invited(self) -> bool:
@@ -117,17 +119,28 @@ class Plan:
 
     def steps(self) -> list[str]:
         """Return one sentence for each change, or none if the machine is already set up."""
-        return [*self._swarm_steps(), *(f"{line}." for line in self.service.lines), *self.go_steps()]
+        sharing = self._steps_alone() if self.request.is_alone else self._swarm_steps()
+        return [*sharing, *(f"{line}." for line in self.service.lines), *self.go_steps()]
+
+    def _steps_alone(self) -> Iterator[str]:
+        config = self.service.config
+        if config.replicate is not Replicate.OFF:
+            yield "Download and keep your projects' modules, so that they build offline."
+        if not config.listen.is_loopback or config.tls_cert is not None:
+            yield "Connect to no peers. Your settings still let other machines use the node."
+        else:
+            yield "Keep the node closed to the LAN and in no team."
 
     def _swarm_steps(self) -> Iterator[str]:
+        is_new_team = self.team is not None and self.team.current is None
         if self.team is not None:
             wanted = self.team.wanted
             current = self.team.current
             shared = f"the private modules {wanted.patterns}" if wanted.patterns else "no private modules"
             if current is None:
-                scope = "" if self.team.offered else f", which shares {shared}"
-                role = ", with this machine as its administrator" if self.request.recovery_code else ""
-                yield f"{'Join' if self.request.invite else 'Create'} team {wanted.name}{scope}{role}."
+                action = "Join" if self.request.invite else "Create"
+                who = "teammates" if self.request.public else "only teammates"
+                yield f"{action} team {wanted.name}, and let {who} get your public modules."
             elif wanted.patterns != current.patterns:
                 yield f"Share {shared} with team {wanted.name}."
             elif self.request.accepted is not None:
@@ -137,15 +150,14 @@ class Plan:
             setting = self.service.config.replicate
             if (current is None or wanted.replicates != current.replicates) and setting in (None, Replicate.TEAM):
                 yield (
-                    "Tell teammates which modules your projects need, including their other branches and releases, "
-                    "and which ones your `go` commands used in the last 30 days. Keep copies of theirs, so that "
-                    "builds work while a teammate is offline (--replicate own keeps only yours)."
+                    "Tell teammates which modules your projects (on any branch or release) and recent `go` commands "
+                    "use, and keep copies of theirs."
                 )
         is_new = bool(self.service.lines) or not self.go.is_empty
-        if self.public is False:
-            yield "Let only teammates connect to the node (--public also shares public modules with the whole LAN)."
-        elif self.public or (self.team is None and is_new and _is_open(self.service.config)):
-            yield "Share public modules with any p2pmods node on the LAN. Peers can see which ones you download."
+        if self.public is False and not is_new_team:
+            yield "Let only teammates connect to the node."
+        elif self.public or ((self.team is None or self.request.public) and is_new and _is_open(self.service.config)):
+            yield "Share public modules with any LAN node, which sees the ones you download."
 
     def go_steps(self) -> Iterator[str]:
         """Yield one sentence for each change to Go's settings, and for what they require of the system."""
@@ -155,16 +167,15 @@ class Plan:
                 if self.service.settings.socket
                 else "Downloads fail while the node is stopped."
             )
-            purpose = ", so that `go` gets private modules from teammates" if self.route is PrivateVia.NODE else ""
-            yield f"Make the node the only proxy in GOPROXY{purpose}. {implication}"
+            yield f"Make the node the only proxy in GOPROXY. {implication}"
+        elif not self.go.is_empty and (patterns := self.machine.teams.private_patterns()):
+            yield f"Put the node first in GOPROXY, and {patterns} in GOPRIVATE."
         elif not self.go.is_empty:
-            patterns = self.machine.teams.private_patterns()
-            private = f", and keep {patterns} in GOPRIVATE" if patterns else ""
-            yield f"Put the node first in GOPROXY{private}. If it is stopped, `go` uses your current proxy."
+            yield "Put the node first in GOPROXY. If it stops, `go` uses your current proxy."
         if step := planned_step(self.service.settings, strict=self.difference.is_strict):
             yield step
-        if (request := self.go.restart_request()) is not None:
-            yield f"Require a restart, because {request.text}. Afterward, {request.hint}."
+        if self.go.restart_request() is not None:
+            yield "Require a restart of the editors that are open now."
         if self.enables_build_cache:
             yield (
                 "Share compiled packages with the team, and add -trimpath to GOFLAGS. "
@@ -211,16 +222,15 @@ def _make_plan(request: Request, service: ServicePlan, team: TeamChange | None) 
     require_effect(go, config)
     # On the data directory of a team whose setting is missing, this command decides about the public swarm.
     is_undecided = memberships.unset_team is not None and (config.sumdb is None or config.sumdb.is_public)
-    is_public = request.public or (team is None and (memberships.public or is_undecided))
+    is_public = request.public or (team is None and not request.is_alone and (memberships.public or is_undecided))
     has_build_cache = is_on(config.data) and has_trimpath(os.environ)
     public = None if is_public == memberships.public and not is_undecided else is_public
-    enables_build_cache = bool(request.build_cache) and not has_build_cache
+    enables_build_cache = request.build_cache and not has_build_cache
     return Plan(request, service, team, public, machine, go, enables_build_cache)
 
 
 def _plan_team(request: Request, config: Config, *, may_ask: bool) -> TeamChange | None:
     notes = list[str]()
-    asks = may_ask and request.private is None
     if request.invite is not None:
         try:
             wanted = team_to_join(config.data, request.invite)
@@ -229,7 +239,7 @@ def _plan_team(request: Request, config: Config, *, may_ask: bool) -> TeamChange
             notes = ["the invite is outdated, so this node keeps the team's newer secret"]
     elif request.name is not None:
         wanted, notes = team_to_create(
-            config.data, request.name, request.private, offers_goprivate=asks, recovery_code=request.recovery_code
+            config.data, request.name, request.private, offers_goprivate=may_ask, recovery_code=request.recovery_code
         )
     elif request.accepted is not None:
         wanted = request.accepted
@@ -250,7 +260,8 @@ def _plan_team(request: Request, config: Config, *, may_ask: bool) -> TeamChange
     wanted = memberships.with_team(wanted).teams[wanted.name]
     wanted = replace(wanted, replicates=wanted.replicates or (config.replicate is None and request.accepted is None))
     change = TeamChange(wanted, current, joined, tuple(notes))
-    if not asks or not wanted.all_patterns:
+    is_answered = request.private is not None and current is not None
+    if not may_ask or is_answered or not wanted.all_patterns:
         return change
     is_shared = current is not None and current.patterns == wanted.all_patterns
     change = replace(change, offered=wanted.all_patterns)

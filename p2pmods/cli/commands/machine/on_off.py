@@ -1,23 +1,28 @@
-"""`p2pmods off` and `p2pmods on`: take the node out of use, and put it back or repair its setup."""
+"""`p2pmods off` and `p2pmods on`: take the node out of use, and set it up, put it back or repair it."""
 
 from __future__ import annotations
 
 import os
+import sys
 from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import UserError
-from p2pmods.base.suggested_commands import setup_hint, suggest
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.settings_and_store import data_directory
+from p2pmods.cli.client.version_check import other_running_version
+from p2pmods.cli.commands.machine.init import set_up_machine
+from p2pmods.cli.commands.machine.init_plan import Request
 from p2pmods.cli.commands.machine.setup import setup_warnings
-from p2pmods.cli.commands.teams.team_plan import setup_advice
+from p2pmods.cli.commands.teams.team_plan import current_teams, setup_advice
 from p2pmods.cli.installer.apply import apply
 from p2pmods.cli.installer.go.editor import read_state
 from p2pmods.cli.installer.go.goprivate import override_warnings
 from p2pmods.cli.installer.go.goproxy import overriding_variable, redacted_value, require_effect
 from p2pmods.cli.installer.plan import Difference, is_in_go_settings, observe, plan_go, plan_on
 from p2pmods.cli.installer.service.settings import settings_for
+from p2pmods.cli.installer.service.systemd_unit_lookup import unit_of
 from p2pmods.cli.installer.wanted import Goal, derive
-from p2pmods.cli.options import data_option
+from p2pmods.cli.options import data_option, yes_option
 from p2pmods.cli.terminal.output import echo, print_messages, print_rows, warn
 from p2pmods.config.off_record import is_off
 from p2pmods.config.setup_record import read_setup_record
@@ -68,18 +73,44 @@ def _go_rows(machine: Machine, change: Change) -> list[tuple[str, str]]:
     return [*rows, ("GOPRIVATE", f"still has {private}, so that these paths stay private")] if private else rows
 
 
+@yes_option
 @data_option
-def on(data: Path | None) -> None:
-    """Undoes `p2pmods off`: starts the node, restores its service and makes the `go` command use it as before.
-    Also repairs a setup that has changed. A GOPROXY that you have saved since then becomes the node's upstream.
+def on(data: Path | None, *, skip_confirmation: bool) -> None:
+    """On a new machine, offers to set up a node that keeps your projects buildable offline. It is closed to the LAN
+    until you run `p2pmods team create` or `p2pmods join`.
+
+    Otherwise, undoes `p2pmods off` and repairs a setup that has changed. A GOPROXY that you have saved since then
+    becomes the node's upstream.
 
     Examples:
       p2pmods on
+      p2pmods on --yes
     """
     directory = data_directory(data)
+    if not _can_set_up_alone(directory):
+        _turn_on(directory, setup_advice(directory, "make `go` use the node"))
+    elif skip_confirmation or sys.stdin.isatty():
+        set_up_machine(Request({"data": str(directory)}, is_alone=True), skip_confirmation=skip_confirmation)
+    else:
+        _turn_on(directory, f"run `{suggest('on --yes')}` to set up this machine without a team")
+
+
+def _can_set_up_alone(data: Path) -> bool:
+    """Return whether there is no setup to restore, and no team or server that a new one would cut off."""
+    if is_off(data) or read_setup_record(data) is not None or current_teams(data):
+        return False
+    if observe(data).config.seed:
+        return False
+    if settings_for(data) is None:
+        return unit_of(data) is None
+    return other_running_version(data) is None  # After an upgrade, `on` restarts the node without a question.
+
+
+def _turn_on(directory: Path, advice: str) -> None:
+    """Restore the earlier setup. `advice` says what to do if there is none."""
     was_off = is_off(directory)
     if not was_off and read_setup_record(directory) is None and settings_for(directory) is None:
-        raise UserError("p2pmods is not set up yet", hint=setup_hint())
+        raise UserError("p2pmods is not set up yet", hint=advice)
     difference = plan_on(directory)
     if difference.go and difference.go.proxy_edit:
         require_effect(difference.go, difference.machine.config)
@@ -89,7 +120,7 @@ def on(data: Path | None) -> None:
     repairs = [] if was_off else done.repairs()
     rows = [("Node", f"running at {outcome.node.api}"), *(("Repair", text) for text in repairs)]
     if done.go is None or not (done.go.record or done.go.proxy_edit):
-        notes = ["hint: " + setup_advice(directory, "make `go` use the node")]
+        notes = [f"hint: {advice}"]
     elif variable := overriding_variable(done.go, done.machine.config):
         notes = [f"warning: this shell's GOPROXY={variable} overrides Go's settings\nhint: unset it"]
     else:

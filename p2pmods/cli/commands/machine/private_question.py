@@ -9,10 +9,10 @@ import click
 
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.commands.machine.init_plan import with_answer
-from p2pmods.cli.commands.teams.team_plan import exposure_lines
+from p2pmods.cli.commands.teams.team_plan import cached_private_modules, exposure_lines, exposure_rule
 from p2pmods.cli.installer.go.goprivate import node_route_obstacle
 from p2pmods.cli.options import with_default
-from p2pmods.cli.terminal.output import ask, confirm, echo, print_rows
+from p2pmods.cli.terminal.output import ask, confirm, echo, first_few, print_rows
 from p2pmods.config.setup_record import PrivateVia
 from p2pmods.config.values import Replicate
 
@@ -29,13 +29,10 @@ private_via_option = click.option(
     ),
 )
 _ROUTES: Final = {
-    PrivateVia.GIT: (
-        "`go` keeps downloading them from your Git host; in an outage, fetched commits still build, and other "
-        "commands need `p2pmods run`."
-    ),
+    PrivateVia.GIT: "`go` keeps using your Git host, and fetched commits build in an outage.",
     PrivateVia.NODE: (
-        "`go` requests them from the node, even in an outage, but downloads need the node, some forms of `go get` "
-        "differ, and a command that overrides GOPROXY sends their paths to that proxy."
+        "`go` works in an outage but needs the node, some forms of `go get` differ, and a command that overrides "
+        "GOPROXY leaks their paths."
     ),
     None: "`go` keeps requesting them through GOPROXY, as your GONOPROXY says.",
 }
@@ -43,25 +40,25 @@ _ROUTES: Final = {
 
 def print_consequences(plan: Plan) -> None:
     """Print what sharing private modules means, for a user who is not asked."""
-    _print_exposure(plan)
-    if plan.team is None or not plan.team.wanted.patterns:
+    if plan.team is None:
+        return
+    for line in exposure_lines(plan.service.config, plan.team.wanted):
+        echo(line)
+    if not plan.team.wanted.patterns:
         return
     echo(_ROUTES[plan.route])
     if plan.route is PrivateVia.NODE and plan.machine.private_via is None:
-        echo(f"hint: to keep downloading them from your Git host, run `{suggest('team setup --private-via git')}`")
+        echo(f"To keep using your Git host, run `{suggest('team setup --private-via git')}`.")
 
 
 def ask_about_private_modules(plan: Plan) -> Plan:
-    """Return the plan for the user's answer. The default is not to share, unless the modules are shared already."""
+    """Return the plan for the user's answer. The default is no, unless the modules are shared or in `--private`."""
     if plan.team is None or not plan.team.offered:
         return plan
     sharing = with_answer(plan, shares=True)
-    echo("\nYour team can also share private modules, so that builds work while your Git host is down.")
-    _print_exposure(sharing)
-    if plan.service.config.replicate in (None, Replicate.TEAM):
-        echo("This machine then also keeps copies of the private modules that your teammates' projects need.")
+    _print_offer(sharing)
     question = f"Share private modules with team {plan.team.wanted.name}?"
-    is_shared = bool(plan.team.wanted.patterns)
+    is_shared = bool(plan.team.wanted.patterns or plan.request.private)
     if sharing.route is not None and plan.request.private_via is None and node_route_obstacle(os.environ) is None:
         print_rows((route, _ROUTES[route]) for route in PrivateVia)
         chosen = _ask_for_route(question, sharing.route, is_shared=is_shared)
@@ -90,7 +87,14 @@ def _ask_for_route(question: str, usual: PrivateVia, *, is_shared: bool) -> Priv
             return PrivateVia(answer)
 
 
-def _print_exposure(plan: Plan) -> None:
-    if plan.team is not None:
-        for line in exposure_lines(plan.service.config, plan.team.wanted):
-            echo(line)
+def _print_offer(sharing: Plan) -> None:
+    assert sharing.team is not None
+    config = sharing.service.config
+    team = sharing.team.wanted
+    sentences = [f"If you agree, teammates can download {exposure_rule(team)}."]
+    if config.replicate in (None, Replicate.TEAM):
+        sentences.append("You keep copies of theirs.")
+    if cached := cached_private_modules(config, team):
+        sentences.append(f"Cached now: {first_few(cached, 1)}.")
+    echo()
+    echo(" ".join(sentences))

@@ -62,7 +62,7 @@ def leave(name: str | None, data: Path | None, *, skip_confirmation: bool) -> No
             build_cache.off(directory)
         if is_in_go_settings(directory):
             setup.undo(flags)
-        echo(f"hint: to remove the node and its cache too, run `{suggest('uninstall')}`")
+        echo(f"hint: continue alone with `{suggest('on')}`, or remove the node with `{suggest('uninstall')}`")
 
 
 def teams_to_leave(data: Path) -> list[PrivateSwarm]:

@@ -227,21 +227,27 @@ def require_valid_ticket(name: str, membership: MembershipReport) -> None:
 
 def exposure_lines(config: Config, team: PrivateSwarm) -> list[str]:
     """Describe the cached private modules that `team` gets from this machine, or say how to share withheld ones."""
-    from p2pmods.store.datadir.inventory import cached_versions  # Imported late, because it is slow to load.
-
     if team.withheld:
         again = suggest(f"team setup --team {team.name}")
         return [f"This machine does not share {team.withheld}.", f"hint: to change that, run `{again}` on a terminal"]
     if not team.patterns:
         return []
+    cached = cached_private_modules(config, team)
+    heading = "These are cached now:" if cached else "None is cached yet."
+    return [f"Teammates can download {exposure_rule(team)}. {heading}", *(f"  {module}" for module in cached)]
+
+
+def exposure_rule(team: PrivateSwarm) -> str:
+    return f"every module under {team.patterns} that this machine has, whatever their Git permissions are"
+
+
+def cached_private_modules(config: Config, team: PrivateSwarm) -> list[str]:
+    """Return the path and the number of versions of each cached private module that `team` shares."""
+    from p2pmods.store.datadir.inventory import cached_versions  # Imported late, because it is slow to load.
+
     paths = SharedPaths.from_config(config, [team])
     found = cached_versions(config.data, config.module_cache, lambda path: paths.owner(path) is not None)
-    rule = f"every module under {team.patterns} that this machine has"
-    return [
-        f"Teammates can download {rule}, whatever their Git permissions are. "
-        + ("These are cached now:" if found else "None is cached yet."),
-        *(f"  {path} ({plural(count, 'version')})" for path, count in sorted(found.items())),
-    ]
+    return [f"{path} ({plural(count, 'version')})" for path, count in sorted(found.items())]
 
 
 def _is_former_secret(directory: Path, invited: PrivateSwarm, team: PrivateSwarm) -> bool:

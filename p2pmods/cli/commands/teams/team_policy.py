@@ -198,5 +198,5 @@ def accept(name: str | None, data: Path | None, *, skip_confirmation: bool) -> N
     from p2pmods.cli.commands.machine.init_plan import Request
 
     is_public = read_memberships(load_settings(flags, show_notices=False)).public
-    request = Request(flags, accepted=new, public=is_public, build_cache=False)
+    request = Request(flags, accepted=new, public=is_public)
     set_up_machine(request, skip_confirmation=skip_confirmation)

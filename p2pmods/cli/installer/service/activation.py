@@ -16,6 +16,7 @@ from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.installer.service.log_file import start_failure
 from p2pmods.cli.installer.service.restarter import HOLD_TIMEOUT, MAX_IMMEDIATE_RESTARTS, POLL_INTERVAL
 from p2pmods.cli.installer.service.settings import find_restarter, saved_settings, settings_for, start_record
+from p2pmods.config import joined_swarms, setup_record
 from p2pmods.config.off_record import is_off
 from p2pmods.config.values import Address
 
@@ -81,4 +82,11 @@ def start_hint(data: Path) -> str:
     if is_off(data):
         return f"turn it on with `{suggest('on')}`"
     is_other_node = saved_settings() is not None and settings_for(data) is None  # A user has one background node.
+    if saved_settings() is None and not _has_chosen_peers(data):  # `start` would open the node to the LAN.
+        return f"set it up with `{suggest('on')}`"
     return f"start it with `{suggest('up' if is_other_node else 'start')}`"
+
+
+def _has_chosen_peers(data: Path) -> bool:
+    """Return whether a setup, a team or a choice about the public swarm has been saved in `data`."""
+    return any((data / name).exists() for name in (setup_record.FILE_NAME, joined_swarms.FILE_NAME))

@@ -16,7 +16,7 @@ from p2pmods.base.system.onefile import install_directory
 from p2pmods.cli.client.control_api import find_node, read_node_file
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.client.settings_and_store import load_service_settings
-from p2pmods.cli.installer.listen_port import ensure_free_port
+from p2pmods.cli.installer.listen_port import Caller, ensure_free_port
 from p2pmods.cli.installer.service.activation import activate, can_be_held
 from p2pmods.cli.installer.service.log_file import start_failure
 from p2pmods.cli.installer.service.managers import UNLOAD_TIMEOUT, Background, manager_of, service_manager
@@ -36,6 +36,7 @@ from p2pmods.cli.terminal.output import echo_err
 from p2pmods.config.docker import host_to_hold
 from p2pmods.config.off_record import is_off
 from p2pmods.config.settings import PREFIX
+from p2pmods.store.datadir import identity_file
 from p2pmods.store.datadir.lifecycle import is_locked
 from p2pmods.store.datadir.node_leases import is_leased
 
@@ -65,7 +66,8 @@ def with_socket(settings: ServiceSettings, config: Config) -> ServiceSettings:
 
 def on_free_port(settings: ServiceSettings) -> ServiceSettings:
     """Move the service if its port is in use. The node would do that too, but would say so only in its log."""
-    ensure_free_port(settings.all_flags)
+    is_new = settings_for(settings.data) is None and not (settings.data / identity_file.FILE_NAME).exists()
+    ensure_free_port(settings.all_flags, Caller.FIRST_START if is_new else Caller.SETUP)
     return settings if settings.socket is None else with_socket(settings, load_service_settings(settings))
 
 

@@ -162,10 +162,10 @@ def test_status_shows_disk_usage_and_eviction(used: int, limit: int | None, expe
     assert ("%" in line) == (limit is not None)
 
 
-async def test_fresh_machine_is_pointed_to_a_team_and_left_untouched(sandbox: Sandbox) -> None:
+async def test_fresh_machine_is_pointed_to_on_and_left_untouched(sandbox: Sandbox) -> None:
     first, hint = (await sandbox.p2pmods("status")).out.splitlines()
     assert first == "p2pmods is not set up yet."
-    assert "p2pmods team create" in hint
+    assert "p2pmods on" in hint
     assert "p2pmods join" in hint
     assert "init" not in hint
     assert not sandbox.data.exists()

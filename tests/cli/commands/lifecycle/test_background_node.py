@@ -103,8 +103,7 @@ def test_ctrl_c_while_the_node_starts_leaves_no_process(monkeypatch: pytest.Monk
 @pytest.mark.parametrize("command", [("restart",), ("logs",), ("service", "start")])
 def test_commands_that_need_a_service_say_how_to_get_one(command: tuple[str, ...]) -> None:
     done = p2pmods_in_process(*command)
-    advice = "p2pmods start`" if command == ("restart",) else "p2pmods team create NAME`"
-    assert (done.status, is_one_error(done.err), advice in done.err) == (1, True, True)
+    assert (done.status, is_one_error(done.err), "p2pmods on`" in done.err) == (1, True, True)
 
 
 @pytest.mark.parametrize("has_team", [False, True])
@@ -116,4 +115,4 @@ def test_before_set_up_only_a_member_of_a_team_is_told_to_run_init(data: Path, h
     for line in ("logs", "service start", "service status", "start", "on"):
         done = p2pmods_in_process(*line.split())
         text = done.out + done.err
-        assert ("p2pmods team setup`" in text, "p2pmods join INVITE`" in text) == (has_team, not has_team), line
+        assert ("p2pmods team setup`" in text, "p2pmods on" in text) == (has_team, not has_team), line

@@ -51,7 +51,7 @@ async def test_up_prints_its_settings_and_a_ready_line(sandbox: Sandbox) -> None
         assert url.startswith("http://127.0.0.1:")
         output = "\n".join(lines)
         assert "p2pmods run -- go build ./..." in output
-        assert f"`P2PMODS_DATA={sandbox.data} p2pmods team create NAME`" in output
+        assert f"`P2PMODS_DATA={sandbox.data} p2pmods on`" in output
         assert sandbox.upstream.url in output
         node = json.loads((sandbox.data / "node.json").read_text())
         assert node["api"] == url
@@ -118,7 +118,7 @@ async def test_up_does_not_suggest_setup_once_it_is_done(sandbox: Sandbox) -> No
         lines = await trio.to_thread.run_sync(read_until, process, "ready ")
     output = "\n".join(lines)
     assert f"`P2PMODS_DATA={sandbox.data} p2pmods off`" in output
-    assert "p2pmods team create NAME`" not in output
+    assert "p2pmods on`" not in output
 
 
 @pytest.mark.posix("signals")

@@ -114,15 +114,15 @@ async def test_declining_changes_nothing(machine: Any, monkeypatch: pytest.Monke
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("impatient")
-async def test_join_succeeds_alone_and_the_build_cache_needs_its_own_yes(
+async def test_join_succeeds_alone_and_the_build_cache_needs_its_flag(
     machine: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ann = machine()
-    answer(monkeypatch, "y\ny\n\n")
+    answer(monkeypatch, "y\ny\ny\n")
     done = await ann.run("join", INVITE)
     assert (done.status, "no teammates online" in done.out) == (0, True)
     assert ("is ready" in done.out, "has not reached team office" in done.out) == (False, True)
-    assert "Share compiled packages? [y/N]" in done.err
+    assert "compiled" not in done.err
     assert not (ann.data / "build-cache.json").exists()
     assert "standard library and dependencies" in await ann.set_up("join", INVITE, "--build-cache")
     assert read_env_file(ann.goenv)["GOFLAGS"] == "-modcacherw -trimpath"
@@ -217,7 +217,6 @@ async def test_go_keeps_its_fallback_unless_strict_mode_brings_private_modules(m
     assert read_env_file(ann.goenv)["GOPROXY"].endswith(f"|{ann.sandbox.upstream.url}")
     assert "your Git host for" in out
     assert "warning" not in out
-    assert "p2pmods run" in out
 
 
 @pytest.mark.slow
@@ -285,4 +284,4 @@ async def test_run_explains_an_unset_team_and_init_decides_about_the_public_swar
     assert "P2PMODS_SWARM" not in (await ann.run("run", "--", "go", "version", P2PMODS_SWARM=INVITE)).err
     assert "used for team office" in (await ann.run("run", "--", "go", "version")).err
     assert "Share public modules" in (await ann.run("init")).out
-    assert "Let only teammates connect" in (await ann.run("init", "lab")).out
+    assert "only teammates" in (await ann.run("init", "lab")).out

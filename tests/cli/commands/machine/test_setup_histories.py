@@ -47,6 +47,7 @@ COMMANDS = (
     "setup --strict",
     "setup --undo",
     "on",
+    "on --yes",
     "off",
     "off",
     "stop",
@@ -148,7 +149,7 @@ async def test_on_leaves_nothing_to_repair_and_uninstall_leaves_the_users_settin
     ann = machine()
     own_file = ann.home / "own-goenv"
     own_file.write_bytes(ann.goenv.read_bytes())
-    await ann.set_up(*chance.choice([("join", INVITE), ("join", INVITE), ("init",)]))
+    await ann.set_up(*chance.choice([("join", INVITE), ("join", INVITE), ("init",), ("on",)]))
     for step in range(14):
         if step == 9:  # Further steps follow, so that `uninstall` meets a machine that has not been repaired.
             await check_on(ann, own_file)
@@ -205,6 +206,28 @@ async def test_the_last_chosen_route_applies_whatever_came_between(machine: Any,
         assert await ann.repairs() == []
     await ann.set_up("uninstall")
     assert read_env_file(ann.goenv) == own
+
+
+@pytest.mark.usefixtures("impatient")
+@pytest.mark.parametrize("seed", seeds(3))
+async def test_a_machine_that_started_alone_has_a_peer_port_only_while_in_a_team(machine: Any, seed: int) -> None:
+    chance = random.Random(seed)
+    ann = machine()
+    ann.env |= {"P2PMODS_SUMDB": "sum.golang.org", "P2PMODS_OFFLINE": "on"}  # The public swarm is possible.
+    own = read_env_file(ann.goenv)
+    await run_interrupted(ann, "on --yes", chance.randint(1, 3), is_killed=True)
+    await ann.set_up("on")
+    teams = []
+    for command in chance.sample([JOIN, "team leave --yes", "off", "stop", "team setup --yes", "service remove"], 6):
+        print(command)
+        await ann.run(*command.split())
+        teams = {JOIN: ["office"], "team leave --yes": []}.get(command, teams)
+        await ann.set_up("on")
+        status = ann.node().get("status")
+        assert ([swarm["name"] for swarm in status["swarms"]], bool(status["peer"])) == (teams, bool(teams))
+        assert (await ann.go_env("GOPROXY")).startswith(ann.node().api)
+    await ann.set_up("uninstall")
+    assert (read_env_file(ann.goenv), list(ann.files())) == (own, [str(ann.goenv)])
 
 
 async def test_a_killed_change_of_mode_does_not_lose_the_users_proxy(machine: Any) -> None:

@@ -1,0 +1,71 @@
+"""One developer starts alone with `p2pmods on`, and every setup asks little and ends with its next step."""
+
+from __future__ import annotations
+
+import pytest
+
+from p2pmods.cli.installer.go.editor import read_env_file
+from p2pmods.cli.terminal import output
+from tests.cli.commands.machines import create_team, succeeds
+from tests.cli.runner import answer
+
+pytestmark = [pytest.mark.slow, pytest.mark.go, pytest.mark.posix("a shell script as the service manager")]
+QUESTION = "<question>\n"
+
+
+async def test_nothing_changes_without_consent(machine, monkeypatch):
+    ann = machine()
+    before = ann.files()
+    unasked = await ann.run("on")
+    assert (unasked.status, "p2pmods on --yes" in unasked.err) == (1, True)
+    answer(monkeypatch, "\n")
+    assert "canceled" in (await ann.run("on")).err
+    assert (ann.files(), ann.data.exists()) == (before, False)
+
+
+async def test_being_alone_is_no_fault_and_a_team_continues_from_it(machine):
+    ann, bob = machine("ann"), machine("bob")
+    await ann.go_env("-w", "GOPRIVATE=git.corp.example")
+    await ann.set_up("on")
+    assert "GONOPROXY" not in read_env_file(ann.goenv)
+    assert "hint" not in await succeeds(ann, "status")
+    assert "✗" not in await succeeds(ann, "doctor")
+    await bob.set_up("on")
+    invite, _ = await create_team(ann)
+    assert "1 teammate online" in await bob.set_up("join", invite)
+    assert read_env_file(bob.goenv)["GONOPROXY"] == "p2pmods"
+
+
+async def test_start_says_that_it_opens_the_node_and_on_closes_it_only_with_consent(machine):
+    ann = machine()
+    ann.env |= {"P2PMODS_SUMDB": "sum.golang.org", "P2PMODS_OFFLINE": "on"}
+    assert "open to the LAN" in await succeeds(ann, "start")
+    await succeeds(ann, "on")
+    assert ann.node().get("status")["peer"] is not None
+    await ann.set_up("on")
+    assert ann.node().get("status")["peer"] is None
+    assert "open to the LAN" not in await succeeds(ann, "start")
+
+
+@pytest.mark.parametrize("private", ["", "git.corp.example"])
+async def test_each_question_fits_a_third_of_the_screen(machine, monkeypatch, private):
+    def agree(_prompt, **_options):
+        print(QUESTION, end="")
+        return "y"
+
+    async def set_up(name, question_count, *command):
+        out = await succeeds(machine(name), *command, P2PMODS_REPLICATE="team")
+        *questions, result = out.split(QUESTION)
+        assert len(questions) == question_count
+        assert all(len(text.strip().splitlines()) < 24 // 3 for text in questions), out
+        assert ("is ready" in result, "hint:" in result, "warning:" in result) == (True, False, False), result
+        return result
+
+    answer(monkeypatch, "")
+    monkeypatch.setattr(output, "terminal_width", lambda _stream: 80)
+    monkeypatch.setattr(output, "ask", agree)
+    monkeypatch.setattr("p2pmods.cli.commands.machine.private_question.ask", agree)
+    count = 2 if private else 1
+    created = await set_up("ann", count, "team", "create", "office", "--private", private)
+    assert "Next, " in await set_up("bob", count, "join", created.splitlines()[-1])
+    assert "Next, " in await set_up("cy", 1, "on")
