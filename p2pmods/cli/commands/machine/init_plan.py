@@ -169,7 +169,10 @@ class Plan:
             )
             yield f"Make the node the only proxy in GOPROXY. {implication}"
         elif not self.go.is_empty and (patterns := self.machine.teams.private_patterns()):
-            yield f"Put the node first in GOPROXY, and {patterns} in GOPRIVATE."
+            is_listed_in_question = self.team is not None and bool(self.team.offered)
+            paths = "the team's private paths" if is_listed_in_question else patterns
+            action = "Put the node first in GOPROXY, and" if self.go.proxy_edit else "Keep"
+            yield f"{action} {paths} in GOPRIVATE."
         elif not self.go.is_empty:
             yield "Put the node first in GOPROXY. If it stops, `go` uses your current proxy."
         if step := planned_step(self.service.settings, strict=self.difference.is_strict):

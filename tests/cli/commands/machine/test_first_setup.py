@@ -47,7 +47,7 @@ async def test_start_says_that_it_opens_the_node_and_on_closes_it_only_with_cons
     assert "open to the LAN" not in await succeeds(ann, "start")
 
 
-@pytest.mark.parametrize("private", ["", "git.corp.example"])
+@pytest.mark.parametrize("private", ["", "git.corp.example,*.internal.corp.example,git.partner.example"])
 async def test_each_question_fits_a_third_of_the_screen(machine, monkeypatch, private):
     def agree(_prompt, **_options):
         print(QUESTION, end="")
