@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.base.system.accounts import own_account
-from p2pmods.cli.commands.machine import init
 from p2pmods.cli.installer.service import lifecycle, lingering
 from p2pmods.cli.installer.service.managers import Background, Systemd
 from p2pmods.cli.installer.service.settings import ServiceSettings, saved_settings, write_settings
@@ -131,7 +130,7 @@ async def test_lingering_is_a_step_of_the_plan_and_follows_on_and_off(
         create = ("init", "office", "--private", "git.corp.example", "--yes")
         assert "Enable lingering" not in (await sandbox.p2pmods("init", "office", "--yes", **env)).out
         with monkeypatch.context() as patch:
-            patch.setattr(init.lingering, "follow_lingering", interrupt)
+            patch.setattr(lingering, "follow_lingering", interrupt)
             assert (await sandbox.p2pmods(*create, **env)).status != 0
         assert not linger.exists()
         for command, lingers in ((create, True), (("off",), False), (("on",), True)):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from dataclasses import dataclass, replace
 from functools import partial
@@ -37,7 +38,8 @@ if TYPE_CHECKING:
     from p2pmods.config import Config
 
 START_STEP: Final = "Start the node"
-MAX_NAMED_VARIABLES: Final = 2  # `service status` lists them all.
+MIN_NAMED_VARIABLES: Final = 2
+_CREDENTIAL: Final = re.compile("TOKEN|SECRET|KEY|PASS|CREDENTIAL", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,16 +122,17 @@ def _compare(
     if node is not None:
         lines = ["Restart the running node" if is_installed else f"{action}, replacing the running node"]
     if settings.environ.keys() - {"PATH"} and (before is None or before.environ != settings.environ):
-        names = sorted(settings.environ, key=_by_sensitivity)
-        lines.append(f"Save variables in a private file: {printable(first_few(names, MAX_NAMED_VARIABLES))}")
+        lines.append(f"Save variables in a private file: {_summarize_variables(settings)}")
     if before is not None and before.data != settings.data:
         lines.append(f"Replace the service that uses the data directory {before.data}")
     return ServicePlan(settings, config, lines)
 
 
-def _by_sensitivity(name: str) -> tuple[bool, str]:
-    """Sort the variables that are likely to contain credentials first."""
-    return not any(word in name.upper() for word in ("TOKEN", "SECRET", "KEY", "PASSWORD")), name
+def _summarize_variables(settings: ServiceSettings) -> str:
+    """Name each variable that looks like a credential, and count most others. `service status` lists them all."""
+    credentials = sorted(filter(_CREDENTIAL.search, settings.environ))
+    others = sorted(settings.environ.keys() - credentials)
+    return printable(first_few([*credentials, *others], max(len(credentials), MIN_NAMED_VARIABLES)), 2000)
 
 
 def _is_current(node: RunningNode, settings: ServiceSettings, config: Config) -> bool:

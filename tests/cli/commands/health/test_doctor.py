@@ -78,7 +78,7 @@ async def test_healthy_node_passes_every_check(sandbox: Sandbox) -> None:
 async def test_fresh_machine_is_told_that_nothing_is_set_up(sandbox: Sandbox) -> None:
     output = (await sandbox.p2pmods("doctor")).out
     assert "not set up yet" in output
-    assert "p2pmods team create" in output
+    assert "p2pmods on" in output
     assert "No problems found" not in output
     report = json.loads((await sandbox.p2pmods("doctor", "--json")).out)
     assert report["set_up"] is False
