@@ -266,8 +266,11 @@ def _missing_patterns(state: GoState, name: str, value: str, private: Patterns, 
     if may_use_node or value == VIA_NODE:
         return NO_PATTERNS
     # Paths in GOPRIVATE that GONOPROXY omits are meant to come from a corporate proxy. That does not apply to those
-    # that were added in strict mode, in which GONOPROXY did not need them.
-    ours = state.added["GOPRIVATE"] if state.record and state.record.strict else []
+    # that were added in strict mode, in which GONOPROXY did not need them. If a command was killed while it ended
+    # that mode, only the recorded route still shows it.
+    record = state.record
+    was_strict = record is not None and (record.strict or record.private_via is PrivateVia.NODE)
+    ours = state.added["GOPRIVATE"] if was_strict else []
     chosen = ",".join(item for item in state.saved["GOPRIVATE"].split(",") if item not in ours)
     return subtract_patterns(missing, Patterns(chosen))
 

@@ -230,6 +230,16 @@ async def test_a_machine_that_started_alone_has_a_peer_port_only_while_in_a_team
     assert (read_env_file(ann.goenv), list(ann.files())) == (own, [str(ann.goenv)])
 
 
+@pytest.mark.usefixtures("impatient")
+async def test_a_killed_change_of_mode_does_not_leave_private_paths_to_the_fallback(machine: Any) -> None:
+    ann = machine()
+    await ann.set_up("join", INVITE)
+    await ann.go_env("-w", "GONOPROXY=mine.example")
+    await run_interrupted(ann, "swarm leave office", 2, is_killed=True)
+    await ann.set_up("join", INVITE)
+    assert PRIVATE in await ann.go_env("GONOPROXY")
+
+
 async def test_a_killed_change_of_mode_does_not_lose_the_users_proxy(machine: Any) -> None:
     ann = machine()
     own = read_env_file(ann.goenv)
