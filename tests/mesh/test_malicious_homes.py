@@ -571,7 +571,7 @@ def one_deferred_zip(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_zips_beyond_the_limit_are_proven_during_a_burst(one_deferred_zip, pair, monkeypatch) -> None:
     monkeypatch.setattr(Foreground, "is_burst", True)
     monkeypatch.setattr(Foreground, "burst_delay", lambda _self: 60.0)
-    monkeypatch.setattr(Prover, "wait_idle", lambda _self: trio.sleep_forever())
+    monkeypatch.setattr(Prover, "wait_idle", staticmethod(trio.sleep_forever))
     next_version = versions_at(pair.ann.node.node_id, pair.eve.node_id)
     modules = [pair.world.publish(next_version()) for _ in range(3)]
     for module in modules:
