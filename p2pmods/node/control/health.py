@@ -241,7 +241,7 @@ def _checksums(report: StatusReport) -> Iterator[Finding]:
         text = f"{name} has not been reached, so new modules cannot be verified"
         yield _symptom(report, failed("checksums", text, advice))
     elif sumdb["problem"]:
-        yield notice("checksums", f"checksum database: {sumdb['problem']}")
+        yield _symptom(report, notice("checksums", f"checksum database: {sumdb['problem']}"))
 
 
 def _private_patterns(report: StatusReport) -> Iterator[Finding]:

@@ -15,8 +15,8 @@ export function drawBenefit({ outage_commands: commands, saved, background }) {
     {
       amount: commands,
       text: count(commands, "command"),
-      label: `got ${commands === 1 ? "its" : "their"} modules while the source was down`,
-      details: "",
+      label: `got ${commands === 1 ? "its" : "their"} modules`,
+      details: "while the source was down",
     },
     total("did not cross the uplink", {
       "from peers": saved.peers,

@@ -302,7 +302,8 @@ def in_outage(**changes: Any) -> Any:
 
 def test_a_covered_outage_says_what_is_down_and_what_still_builds() -> None:
     old = {"at": time.time(), "name": "example.com/a/@v/list", "version": "v1.0.0", "reason": "timeout"}
-    report = in_outage(old_answers=[old], swarms=[{**OFFICE, "members": 0}])
+    sumdb = {"name": "sum.test", "state": "ok", "problem": "1 signed tree head could not be checked"}
+    report = in_outage(sumdb=sumdb, old_answers=[old], swarms=[{**OFFICE, "members": 0}])
     assert report["verdict"]["ok"]
     assert summary(report)[:4] == [
         "p2pmods is covering an outage.",

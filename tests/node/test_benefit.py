@@ -1,0 +1,50 @@
+"""A node counts the commands that it served during an outage."""
+
+import pytest
+import trio
+
+from p2pmods.testing.upstream import FakeUpstream
+from tests.go_commands import commands, go, project
+from tests.polling import wait_until
+from tests.world import WIDGET
+
+pytestmark = pytest.mark.slow
+
+
+async def serve_copy(upstream, *, task_status):
+    """Serve the same files on another port, until the scope is canceled."""
+    copy = FakeUpstream()
+    copy.respond = upstream.respond
+    with trio.CancelScope() as scope:
+        async with copy.running():
+            task_status.started((copy.url, scope))
+            await trio.sleep_forever()
+
+
+@pytest.mark.go
+async def test_only_a_command_that_got_everything_during_an_outage_counts(world):
+    async def has_ended():
+        return not any(command["running"] for command in await commands(node))
+
+    async def count_after(name, line):
+        await go(node, project(world, [WIDGET], name), line, check=False)
+        await wait_until(has_ended)
+        return (await node.status())["last_30_days"]["outage_commands"]
+
+    world.publish()
+    async with trio.open_nursery() as nursery:
+        url, serving = await nursery.start(serve_copy, world.upstream)
+        async with world.node(upstream=url) as node:
+            assert not (await node.status())["upstream"]["has_worked"]
+            assert await count_after("cold", "mod download") == 0
+            assert await count_after("cached", "mod download") == 0
+            serving.cancel()
+            assert (await node.get("/example.com/absent/@v/v1.0.0.mod")).status_code != 200
+            assert await count_after("failed", f"mod download {WIDGET} example.com/absent@v1.0.0") == 0
+            assert await count_after("served", "mod download") == 1
+            assert (await node.status())["upstream"]["unreachable"] == ["127.0.0.1"]
+    for upstream, has_worked in ((url, True), (f"{url}/typo", False)):
+        async with world.node(upstream=upstream) as node:
+            status = await node.status()
+            assert status["upstream"]["has_worked"] == has_worked
+            assert status["last_30_days"]["outage_commands"] == 1
