@@ -3,6 +3,10 @@
 import pytest
 import trio
 
+from p2pmods.builds.sessions.session_stats import SessionStats
+from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.proxy.ingest.fetch_result import FetchResult
+from p2pmods.store.trust.evidence import SourceKind
 from p2pmods.testing.upstream import FakeUpstream
 from tests.go_commands import commands, go, project
 from tests.polling import wait_until
@@ -48,3 +52,18 @@ async def test_only_a_command_that_got_everything_during_an_outage_counts(world)
             status = await node.status()
             assert status["upstream"]["has_worked"] == has_worked
             assert status["last_30_days"]["outage_commands"] == 1
+
+
+async def test_a_command_that_is_interrupted_while_it_waits_does_not_count():
+    def counts():
+        stats.record_during_outage(cached)
+        return stats.finish_command(lambda _path: True)
+
+    cached = FetchResult(FileKey(WIDGET, FileKind.ZIP), SourceKind.STORE, 0, "", None, True, True, b"", None)
+    stats = SessionStats()
+    with trio.CancelScope() as request, stats.pending_request("example.com/absent"):
+        assert not counts()
+        request.cancel()
+        await trio.lowlevel.checkpoint()
+    assert not counts()
+    assert counts(), "An editor's next command is judged by itself."

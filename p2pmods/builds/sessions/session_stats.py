@@ -59,6 +59,7 @@ class SessionStats:
     _listings: set[str] = field(default_factory=set)
     _withheld: set[str] = field(default_factory=set)
     _pending: list[str] = field(default_factory=list)
+    _has_abandoned_request: bool = False
     _pending_since: float = 0.0
     _total_wait: float = 0.0  # seconds during which at least one request was pending
     _cached_report: SessionCounts | None = None
@@ -100,6 +101,10 @@ class SessionStats:
     def finish_command(self, is_source_down: Callable[[str], bool]) -> bool:
         """Return whether the command that has ended got all that it requested, although a source is down."""
         paths, self._outage_paths = self._outage_paths, set()  # An editor's next command uses this object too.
+        was_interrupted = self._has_abandoned_request or bool(self._pending)
+        self._has_abandoned_request = False
+        if was_interrupted:
+            return False
         return any(map(is_source_down, paths)) and not self._without_probes(self._files, self._missing)
 
     def record_package(self, teammate: str) -> None:
@@ -164,6 +169,9 @@ class SessionStats:
         try:
             with nullcontext() if self.parent is None else self.parent.pending_request(name):
                 yield
+        except BaseException:
+            self._has_abandoned_request = True
+            raise
         finally:
             self._pending.remove(name)
             if not self._pending:

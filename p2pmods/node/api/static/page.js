@@ -207,6 +207,7 @@ function drawHeadline() {
     const uploadLine = uploadText ? [el("span.line", el("span.in", `Uploaded ${uploadText}`), ".")] : [];
     const upstreamPart = el("span.out", `${upstreamText} from upstream`);
     if (!peerText && !upstreamText) return uploadText ? uploadLine : ["Nothing has been downloaded yet."];
+    if (!peerText && live.mesh.state === "off") return ["Downloaded ", upstreamPart, ".", ...uploadLine];
     if (!peerText) return ["Downloaded ", upstreamPart, `, nothing from ${senders} yet.`, ...uploadLine];
     const rest = upstreamText ? [", ", upstreamPart, "."] : [", nothing from upstream."];
     return ["Downloaded ", el("span.in", `${peerText} from ${senders}`), ...rest, ...uploadLine];
