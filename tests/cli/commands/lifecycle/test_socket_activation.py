@@ -167,7 +167,11 @@ def test_a_command_that_moves_the_socket_to_a_new_listen_port_moves_goproxy_too(
     data = home / "data"
     monkeypatch.setenv("P2PMODS_DATA", str(data))
     for module in (lifecycle, service):
-        monkeypatch.setattr(module, "wait_for_node", lambda _settings: SimpleNamespace(api="http://127.0.0.1:4001"))
+        monkeypatch.setattr(
+            module,
+            "wait_for_node",
+            lambda _settings: SimpleNamespace(get=lambda _route: {"swarms": []}, api="http://127.0.0.1:4001"),
+        )
     write_settings(ServiceSettings({"data": str(data)}, {}, Address("127.0.0.1", 4000)))
     service_manager().install(Path(sys.executable), Address("127.0.0.1", 4000))
     assert p2pmods_in_process("setup", "--listen", "127.0.0.1:4000").status == 0
