@@ -16,7 +16,8 @@ from p2pmods.sources.upstream.errors import Unreachable, UpstreamUnavailable
 from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.net.streams import BATCH_TIMEOUT, ConnectionLost
-from p2pmods.sources.upstream.proxy.client import SLOW_REQUEST_LOG_DELAY, ProxyClient
+from p2pmods.sources.upstream.proxy.client import ProxyClient
+from p2pmods.sources.upstream.proxy.exchange import SLOW_REQUEST_LOG_DELAY
 from p2pmods.sources.upstream.proxy.http1 import UpstreamConnection
 from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.testing.upstream import FakeUpstream
@@ -105,7 +106,7 @@ async def test_slow_request_is_logged_once(
             await slow.requested.wait()
             for seconds in (SLOW_REQUEST_LOG_DELAY - 1, 1, SLOW_REQUEST_LOG_DELAY):
                 mock_clock.jump(seconds)
-                default_client.log_long_waits()
+                default_client.exchanges.log_long_waits()
             slow.release.set()
     assert [(line["upstream"], line["file"]) for line in logs] == [(fake.url, MOD.url_path)]
 
@@ -145,7 +146,7 @@ async def test_stalled_body_does_not_time_out_while_a_client_waits(
             await stalling.wait_until_stalled(default_client, mock_clock)
             for _ in range(2):
                 mock_clock.jump(29.9)
-                default_client.log_long_waits()
+                default_client.exchanges.log_long_waits()
             stalling.release.set()
     assert bodies == [BODY]
     assert len(fake.requests) == 1

@@ -2,12 +2,12 @@
 
 A request passes through these layers of `ProxyClient`, from the outside in:
 
-1. `_request` waits for a concurrency slot, and a background zip also for the uplink. It checks the host's circuit
-   breaker, finds the credentials, and records the result.
+1. `_request` describes it. `_send_in_turn` waits for a concurrency slot, and with a background zip also for the
+   uplink. `_send_and_record` checks the host's circuit breaker, finds the credentials, and records the result.
 2. `_retry` repeats it with backoff after temporary failures and rate limits. A zip resumes where it stopped.
 3. `_attempt` reconnects if the request stalls, and `RequestCredentials` repeats it with other credentials after a
    4xx response.
-4. `_exchange` sends the request, follows redirects, and passes the body to a `Transfer`.
+4. `Exchanges.run` sends the request, follows redirects, and passes the body to a `Transfer`.
 
 Most timeouts are suspended while a client is waiting (see `base/concurrency/waiting_clients.py`). That does not apply
 to anonymous requests, which the node makes on behalf of peers.
@@ -21,16 +21,14 @@ import random
 import time
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
-import structlog
 import trio
 
 from p2pmods.base.concurrency.request_context import is_fail_fast, is_for_guest
 from p2pmods.base.concurrency.waiting_clients import (
     abandon_unless_needed,
     has_waiting_client,
-    timeout_unless_client_waits,
     watch_for_stall,
 )
 from p2pmods.base.errors import printable
@@ -46,7 +44,7 @@ from p2pmods.sources.upstream.errors import (
     UpstreamFailed,
     UpstreamUnavailable,
 )
-from p2pmods.sources.upstream.limits import MinRateCheck, ResourceKind, UpstreamLimits
+from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
 from p2pmods.sources.upstream.net.connect_watchdog import ConnectTimeout
 from p2pmods.sources.upstream.net.streams import ConnectFailed, ConnectionLost, is_refusal, root_cause_message
 from p2pmods.sources.upstream.proxy.anonymous_request_rules import (
@@ -55,6 +53,12 @@ from p2pmods.sources.upstream.proxy.anonymous_request_rules import (
     credentials_refusal,
 )
 from p2pmods.sources.upstream.proxy.credentials import RequestCredentials, spare_rejected_login
+from p2pmods.sources.upstream.proxy.exchange import (
+    PERSISTENT_FAILURE_ATTEMPTS,
+    Exchanges,
+    Stalled,
+    await_or_unresponsive,
+)
 from p2pmods.sources.upstream.proxy.goauth import GoAuth, Headers
 from p2pmods.sources.upstream.proxy.host_liveness import HostChecker, unresponsive_error
 from p2pmods.sources.upstream.proxy.hosts import HostStatistics, UpstreamHost
@@ -65,43 +69,24 @@ from p2pmods.sources.upstream.proxy.ranges import RemoteZip
 from p2pmods.sources.upstream.proxy.rate_limit_wait import RateLimitWait, postpone_if_paused
 from p2pmods.sources.upstream.proxy.request import GaveWay, UpstreamRequest
 from p2pmods.sources.upstream.proxy.response_classification import (
-    MAX_ERROR_BODY,
-    REDIRECTS,
-    THROTTLING_STATUSES,
     ResponseHead,
     Retryable,
-    raise_for_status,
-    refusal_type,
-    retry_after,
 )
 from p2pmods.sources.upstream.proxy.retries import RetrySchedule
 from p2pmods.sources.upstream.proxy.transfer import BodyStarted, RangeProbe, Transfer
 from p2pmods.sources.upstream.proxy.uplink import Uplink, ZipPriority
-from p2pmods.sources.upstream.proxy.url import RequestUrl, parse_request_url, resolve_redirect, upstream_name
+from p2pmods.sources.upstream.proxy.url import RequestUrl, parse_request_url, upstream_name
 from p2pmods.sources.upstream.sink import NULL_LISTENER, BytesSink, Sink, TransferListener
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator, Mapping
+    from collections.abc import Callable, Iterator, Mapping
 
     from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
-    from p2pmods.sources.upstream.net.connect_watchdog import ConnectWatchdog
     from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
-    from p2pmods.sources.upstream.proxy.http1 import UpstreamConnection
     from p2pmods.sources.upstream.proxy.link import LinkEstimate
 
 _PROBE_PATH: Final = f"sumdb/{PUBLIC_NAME}/supported"  # `go` sends this to every proxy, so it reveals nothing
-# The number of attempts for failures that a retry rarely fixes, such as a failed connection.
-_PERSISTENT_FAILURE_ATTEMPTS: Final = 2
 _HANDSHAKE_ROUND_TRIPS: Final = 2  # for TCP and TLS 1.3
-SLOW_REQUEST_LOG_DELAY: Final = 30.0  # seconds without data after which a waiting request is logged
-
-T = TypeVar("T")
-
-log = structlog.get_logger()
-
-
-class _Stalled(Exception):
-    """A body that a client is waiting for has stopped arriving, so another connection should be tried."""
 
 
 class ProxyClient:
@@ -145,8 +130,7 @@ class ProxyClient:
         self._hosts: dict[str, UpstreamHost] = {}
         self._bases: dict[str, str] = {}  # the most recently used proxy URL for each `host:port`
         self._network_changed_at = -math.inf
-        self._active_bodies = 0  # response bodies being received
-        self._log_wait_at: dict[UpstreamRequest, float] = {}  # when to log each request that is waiting for data
+        self.exchanges = Exchanges(self._pool, self.host_checker, self._anonymity, limits, clock)
 
     async def get(self, base: str, path: str, kind: ResourceKind) -> bytes:
         """Return the file at `path` (with Go's case escapes) under the proxy URL `base`. Raises UpstreamFailed."""
@@ -233,24 +217,41 @@ class ProxyClient:
         # Fail fast now, before waiting for a slot.
         _raise_if_circuit_open(url, self.reachability.retry_delay(url.authority, now=trio.current_time()))
         request = UpstreamRequest(path, url, kind, transfer, host, math.inf, goauth, anonymous, has_fallback)
-        if kind is not ResourceKind.SUMDB:
-            self.download_pacer.hosts.add(host.allowance)
-        elif "lookup/" in path or host.allowance.pause:  # Any proxy is asked whether it serves the database.
-            self.lookup_pacer.hosts.add(host.allowance)
+        self._add_host_to_pacer(request)
         postpone_if_paused(request)
         with self.uplink.in_use():
             if kind is ResourceKind.ZIP and not isinstance(transfer, RangeProbe):
                 request.priority = ZipPriority(self.uplink)
-            while True:  # A zip occupies no slot while it gives way.
-                if request.priority is not None:
-                    await request.priority.wait()
-                with suppress(GaveWay):
-                    async with request.slots:
-                        request.check_priority()
-                        started = await self._begin(request, base)
-                        with self._recording(request, started), suppress(BodyStarted):
-                            await self._retry(request)
-                        return
+            await self._send_in_turn(request, base)
+
+    def _add_host_to_pacer(self, request: UpstreamRequest) -> None:
+        allowance = request.host.allowance
+        if request.kind is not ResourceKind.SUMDB:
+            self.download_pacer.hosts.add(allowance)
+        elif "lookup/" in request.path or allowance.pause:  # Any proxy is asked whether it serves the database.
+            self.lookup_pacer.hosts.add(allowance)
+
+    async def _send_in_turn(self, request: UpstreamRequest, base: str) -> None:
+        """Wait for a slot, and send the request. A zip that gives way to others frees its slot and waits again."""
+        while True:
+            if request.priority is not None:
+                await request.priority.wait()
+            with suppress(GaveWay):
+                async with request.slots:
+                    request.check_priority()
+                    return await self._send_and_record(request, base)
+
+    async def _send_and_record(self, request: UpstreamRequest, base: str) -> None:
+        started = await self._begin(request, base)
+        try:
+            with suppress(BodyStarted):  # A probe needs only the head.
+                await self._retry(request)
+        except (Abandoned, Postponed, RateLimited):  # The host has not failed.
+            raise
+        except UpstreamFailed as error:
+            self._record_result(request, error, started)
+            raise
+        self._record_result(request, None, started)
 
     async def _begin(self, request: UpstreamRequest, base: str) -> float:
         """Check that the request may be sent, add its credentials, and return when it started."""
@@ -266,7 +267,7 @@ class ProxyClient:
             # If there is a web proxy, the local resolver says nothing about whether the host is reachable.
             has_proxy = self._pool.proxy_for(url) is not None
             watchdog = self.host_checker.watchdog(url, is_peer_controlled=has_proxy)
-            await _await_or_unresponsive(url, watchdog.watch(check))
+            await await_or_unresponsive(url, watchdog.watch(check))
         elif credentials := await self._credentials.find(url, request.goauth):
             request.url = parse_request_url(base, request.path, credentials)
         request.deadline = started + self.limits.total_timeout(request.kind)
@@ -274,17 +275,6 @@ class ProxyClient:
         request.uses_goauth = not request.is_chosen_by_others and url.scheme == "https" and not parse_url(base).user
         request.may_renew_credentials = request.uses_goauth
         return started
-
-    @contextmanager
-    def _recording(self, request: UpstreamRequest, started: float) -> Iterator[None]:
-        try:
-            yield
-        except (Abandoned, Postponed, RateLimited):  # The host has not failed.
-            raise
-        except UpstreamFailed as error:
-            self._record_result(request, error, started)
-            raise
-        self._record_result(request, None, started)
 
     async def connect_early(self, base: str) -> None:
         """Open spare connections to the server at the URL `base`. The farther away it is, the more they save.
@@ -358,18 +348,6 @@ class ProxyClient:
         else:
             self.reachability.succeeded(authority, now=trio.current_time())
 
-    @property
-    def is_busy(self) -> bool:
-        """Whether any request is waiting for a response or receiving one."""
-        return bool(self._log_wait_at or self._active_bodies)
-
-    def log_long_waits(self) -> None:
-        """Log each request that has received nothing for SLOW_REQUEST_LOG_DELAY seconds."""
-        now = trio.current_time()
-        for request, log_at in self._log_wait_at.items():
-            if now >= log_at:
-                self._log_wait(request, f"upstream {'download stalled' if request.head else 'is slow to respond'}")
-
     def close_stale_connections(self) -> None:
         """Close the expired idle connections, which would send keepalive packets until the server closed them."""
         self._pool.close_stale()
@@ -435,29 +413,42 @@ class ProxyClient:
         """
         retries = RetrySchedule(self.limits, request.host.concurrency, self._random)
         rate_limit = RateLimitWait(request, self.limits, self._random)
-        is_last = False
+        failure = await self._attempt_when_allowed(request, retries, rate_limit)
+        while isinstance(failure, Retryable) and await self._back_off(request, retries, failure):
+            failure = await self._attempt_when_allowed(request, retries, rate_limit)
+        if failure is not None and request.is_ranged:
+            request.transfer.give_up_ranges(failure.error if isinstance(failure, Retryable) else failure)
+            retries = RetrySchedule(self.limits, request.host.concurrency, self._random)
+            failure = await self._attempt_when_allowed(request, retries, rate_limit)
+        if isinstance(failure, Retryable):
+            raise failure.error from failure
+        if failure is not None:
+            raise failure
+
+    async def _attempt_when_allowed(
+        self, request: UpstreamRequest, retries: RetrySchedule, rate_limit: RateLimitWait
+    ) -> Retryable | UpstreamFailed | None:
+        """Make one attempt within the host's limits on connections and requests. Return its failure, if any.
+
+        Raises UpstreamFailed if the request must not be sent again in any form.
+        """
         while True:
             try:
                 async with request.host.concurrency.slots:
                     request.check_priority()
                     postpone_if_paused(request)
                     with _noting_throttling(request, retries):
-                        return await self._attempt(request)
+                        await self._attempt(request)
             except Retryable as retryable:
-                if rate_limit.applies_to(retryable):
-                    await rate_limit.wait(retryable)
-                    continue
-                if not is_last and await self._back_off(request, retries, retryable):
-                    continue
-                if is_last or not request.is_ranged:
-                    raise retryable.error from retryable
-                request.transfer.give_up_ranges(retryable.error)
+                if not rate_limit.applies_to(retryable):
+                    return retryable
+                await rate_limit.wait(retryable)
+            except (Abandoned, Postponed):
+                raise
             except UpstreamFailed as error:
-                if is_last or not request.is_ranged or isinstance(error, (Abandoned, Postponed)):
-                    raise
-                request.transfer.give_up_ranges(error)
-            retries = RetrySchedule(self.limits, request.host.concurrency, self._random)
-            is_last = True
+                return error
+            else:
+                return None
 
     async def _back_off(self, request: UpstreamRequest, retries: RetrySchedule, retryable: Retryable) -> bool:
         """Wait for the next attempt, or return False if there should be none."""
@@ -490,7 +481,7 @@ class ProxyClient:
         """Turn connection errors into upstream errors. A stalled body only ends the block."""
         try:
             yield
-        except _Stalled:
+        except Stalled:
             if request.is_ranged and not request.has_data:
                 raise UpstreamUnavailable(request.url.name, "the requested range did not arrive") from None
             request.stalls += 1
@@ -500,7 +491,7 @@ class ProxyClient:
             if is_refusal(error):
                 self.reachability.end_silence(request.url.authority, now=trio.current_time())
             raise Retryable(
-                Unreachable(request.url.name, _describe(error)), max_attempts=_PERSISTENT_FAILURE_ATTEMPTS
+                Unreachable(request.url.name, _describe(error)), max_attempts=PERSISTENT_FAILURE_ATTEMPTS
             ) from error
         except ConnectionLost as error:
             if request.head is not None and isinstance(error.__cause__, TimeoutError):
@@ -513,8 +504,8 @@ class ProxyClient:
                 shortcut, request.transfer.shortcut = request.transfer.shortcut, None
                 if shortcut is not None:
                     with suppress(UpstreamFailed):  # A signed URL expires, and the proxy then issues a new one.
-                        return await self._exchange(request, shortcut)
-                return await self._credentials.authenticate(request, self._exchange)
+                        return await self.exchanges.run(request, shortcut)
+                return await self._credentials.authenticate(request, self.exchanges.run)
 
     @contextmanager
     def _until_stalled(self, request: UpstreamRequest) -> Iterator[None]:
@@ -526,179 +517,6 @@ class ProxyClient:
             self._pool.close_idle(request.url.authority)  # They have probably died with this connection.
             if abandon_unless_needed():
                 raise Abandoned(request.url.name, "the download had stalled, and its command has ended")
-
-    async def _exchange(self, request: UpstreamRequest, shortcut: RequestUrl | None = None) -> None:
-        """Send the request, to `shortcut` if given, follow redirects, and receive the final response."""
-        url, request.head = shortcut or request.url, None
-        servers: list[str] = []
-        is_public = request.is_public
-        sent_at, connections = trio.current_time(), request.host.concurrency.slots.in_use
-        if request.is_optional:
-            request.host.allowance.charge()
-        for _ in range(self.limits.max_redirects + 1):
-            connection, head = await self._send(request, url)
-            servers.append(connection.server)
-            is_public &= not url.credentials and self._pool.proxy_for(url) is None
-            try:
-                request.is_signed = "?" in url.target
-                request.redirect_target = None if url is request.url else url.target
-                if head.status not in REDIRECTS:
-                    if head.status == 429:
-                        self._pause(request, retry_after(head), connections)
-                    else:
-                        request.host.allowance.record_accepted(sent_at=sent_at)
-                    request.servers = servers if is_public else None
-                    request.transfer.redirect = None if url is request.url else url
-                    await self._receive_body(request, head, connection)
-                    return
-                with self._deadline(request, self.limits.read_timeout):
-                    await connection.read_body_prefix(MAX_ERROR_BODY)  # Only a drained connection can be reused.
-            finally:
-                if head.status in THROTTLING_STATUSES:  # A host that limits connections would reject it again.
-                    connection.close()
-                else:
-                    self._pool.release(url, connection)
-            url = resolve_redirect(url, head.headers.get("location", ""), request.url)
-            if request.is_chosen_by_others:
-                check = partial(self._anonymity.check_redirect, url)
-                await _await_or_unresponsive(url, self._watchdog(request, url).watch(check))
-        raise UpstreamUnavailable(request.url.name, f"stopped after {self.limits.max_redirects} redirects")
-
-    def _pause(self, request: UpstreamRequest, seconds: float, connections: int) -> None:
-        allowance = request.host.allowance
-        if not allowance.is_slowed:
-            log.info("upstream rate limit reached", upstream=request.url.name, retry_after_s=seconds)
-        allowance.record_rejected(seconds, connections=connections)
-
-    @contextmanager
-    def _deadline(self, request: UpstreamRequest, seconds: float) -> Iterator[None]:
-        """Time out after `seconds` or at the request's deadline, whichever comes first.
-
-        Neither applies while a client is waiting. The block then lasts for as long as the host is alive. But a host
-        may never answer a range request, so the wait for that response always ends.
-        """
-        started = trio.current_time()
-        seconds = max(min(seconds, request.deadline - started), 0.0)
-        self._log_wait_at[request] = started + SLOW_REQUEST_LOG_DELAY
-        is_firm = request.anonymous or (request.is_ranged and request.head is None)
-        try:
-            with trio.move_on_after(seconds) if is_firm else timeout_unless_client_waits(seconds) as scope:
-                yield
-        finally:
-            del self._log_wait_at[request]
-        if scope.cancelled_caught:
-            raise self._timeout_error(request)
-        request.deadline += max(trio.current_time() - started - seconds, 0.0)
-
-    def _timeout_error(self, request: UpstreamRequest) -> Exception:
-        name, limits = request.url.name, self.limits
-        if trio.current_time() >= request.deadline:
-            total = limits.total_timeout(request.kind)
-            return UpstreamUnavailable(name, f"download timed out after {total:g} s")
-        if request.head is None:
-            return Unreachable(name, f"timed out after {limits.response_timeout:g} s waiting for a response")
-        error = UpstreamUnavailable(name, f"download timed out: no data for {limits.read_timeout:g} s")
-        return Retryable(error, max_attempts=_PERSISTENT_FAILURE_ATTEMPTS)
-
-    def _watchdog(self, request: UpstreamRequest, url: RequestUrl) -> ConnectWatchdog:
-        is_redirected = url is not request.url
-        return self.host_checker.watchdog(
-            request.url, is_peer_controlled=request.is_chosen_by_others and is_redirected
-        )
-
-    async def _send(self, request: UpstreamRequest, url: RequestUrl) -> tuple[UpstreamConnection, ResponseHead]:
-        """Send the request, and return the connection and the response head.
-
-        The caller must release the connection to the pool.
-        """
-        request.head, request.is_logged, request.has_data = None, False, False
-        data = request.encode(url, self._pool.forwarding_proxy_for(url))
-        watchdog = self._watchdog(request, url)
-        acquired = await self._pool.acquire(url, watchdog)
-        request.on_progress()
-        sent_at = trio.current_time()
-        with self._deadline(request, self.limits.response_timeout):
-            connection, request.head = await self._pool.send_request(acquired, url, data, watchdog, request.host)
-        now = trio.current_time()
-        request.host.link.record_response(now - sent_at, now=now)
-        request.on_progress()
-        request.is_logged = False
-        request.host.record_date(request.head.headers, at=self._clock())
-        if request.head.status not in THROTTLING_STATUSES:
-            request.host.concurrency.record_accepted(now=now)
-        return connection, request.head
-
-    async def _receive_body(
-        self, request: UpstreamRequest, head: ResponseHead, connection: UpstreamConnection
-    ) -> None:
-        if head.status not in (200, 206):
-            await self._raise_error_status(request, head, connection)
-        request.transfer = request.transfer.for_response(head)
-        request.transfer.begin(head)
-        request.transfer.on_servers(request.servers)
-        rate_check = MinRateCheck(self.limits, now=trio.current_time())
-        self._active_bodies += 1
-        request.host.concurrency.bodies += 1
-        last_chunk_at = None  # The first chunk comes with the head, so it says nothing about the bandwidth.
-        if priority := request.priority:
-            priority.begin_body()
-        try:
-            while data := await self._read(request, connection):
-                now = trio.current_time()
-                if request.kind is ResourceKind.ZIP and last_chunk_at is not None:
-                    request.host.link.record_chunk(len(data), since=last_chunk_at, now=now)
-                last_chunk_at, request.has_data = now, True
-                request.on_progress()
-                request.host.received += len(data)
-                request.charge_guests(size=len(data))
-                request.transfer.receive(data)
-                if not rate_check.receive(len(data), concurrent_bodies=self._active_bodies, now=now):
-                    self._on_slow_body(request)
-                if priority and priority.record_chunk(len(data), request.host.link) and not connection.can_read_now:
-                    raise GaveWay  # If it only stopped reading, megabytes could follow.
-        finally:
-            self._active_bodies -= 1
-            request.host.concurrency.bodies -= 1
-        request.transfer.finish()
-
-    async def _read(self, request: UpstreamRequest, connection: UpstreamConnection) -> bytes:
-        """Return the next part of the body, or b"" at its end. Raises _Stalled after the stall timeout."""
-        if connection.can_read_now:  # A small file arrives with its head, and timeouts are costly to set up.
-            return await connection.read()
-        stall_timeout = (
-            self.limits.stall_timeout * 2**request.stalls if request.transfer.is_cheap_to_resume else math.inf
-        )
-        with trio.move_on_after(stall_timeout), self._deadline(request, self.limits.read_timeout):
-            return await connection.read()
-        raise _Stalled
-
-    def _on_slow_body(self, request: UpstreamRequest) -> None:
-        if request.anonymous or not has_waiting_client():
-            min_rate_kib = self.limits.min_rate >> 10
-            slow = UpstreamUnavailable(request.url.name, f"download aborted: slower than {min_rate_kib} KiB/s")
-            raise Retryable(slow, max_attempts=_PERSISTENT_FAILURE_ATTEMPTS)
-        self._log_wait(request, "upstream download is slow")
-
-    def _log_wait(self, request: UpstreamRequest, event: str) -> None:
-        """Log that a client is being kept waiting, at most once for each response head and once for each body."""
-        if not request.is_logged:
-            request.is_logged = True
-            log.info(event, upstream=request.url.name, file=request.path)
-
-    async def _raise_error_status(
-        self, request: UpstreamRequest, head: ResponseHead, connection: UpstreamConnection
-    ) -> None:
-        if head.status == 416:
-            request.transfer.range_not_satisfiable()
-        with self._deadline(request, self.limits.read_timeout):
-            text = await connection.read_body_prefix(MAX_ERROR_BODY)
-        raise_for_status(
-            request.url.name,
-            head,
-            b"" if request.is_signed else text,
-            had_credentials=bool(request.url.credentials),
-            refusal=refusal_type(head, text, request.path, request.redirect_target),
-        )
 
 
 @contextmanager
@@ -714,14 +532,6 @@ def _noting_throttling(request: UpstreamRequest, retries: RetrySchedule) -> Iter
 def _raise_if_circuit_open(url: RequestUrl, retry_delay: float) -> None:
     if retry_delay:
         raise Unresponsive(url.name, f"unreachable (next attempt in {retry_delay:.0f} s)").at(url.authority)
-
-
-async def _await_or_unresponsive(url: RequestUrl, work: Awaitable[T]) -> T:
-    """Await `work`, and convert a ConnectTimeout into Unresponsive."""
-    try:
-        return await work
-    except ConnectTimeout as error:
-        raise unresponsive_error(url, error) from error
 
 
 def _describe(error: Exception) -> str:

@@ -41,12 +41,12 @@ class OutageProbe:
         async with open_tasks() as nursery:
             task_status.started()
             while True:
-                if self._client.is_busy:
+                if self._client.exchanges.is_busy:
                     self._requested_at = trio.current_time()
                 elif trio.current_time() > self._requested_at + PROBE_DURATION:
                     await self._requested.park()
                 await trio.sleep(self._client.limits.probe_interval * (1 + self._random() / 4))
-                self._client.log_long_waits()
+                self._client.exchanges.log_long_waits()
                 self._client.close_stale_connections()
                 now = trio.current_time()
                 host = self._client.reachability.next_to_probe(self._client.authorities, now=now)

@@ -34,6 +34,7 @@ class ClientOfFickleHost(ProxyClient):
 
     def __init__(self):
         super().__init__(HostReachability(), limits=UpstreamLimits(), environ={}, netrc={}, random_fraction=lambda: 0)
+        self.exchanges.run = self._exchange
         self.back_at = -math.inf
         self.delay = 0.05
         self.refuses = False

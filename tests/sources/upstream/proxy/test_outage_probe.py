@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -31,7 +32,7 @@ class UnreachableClient:
 
     def __init__(self) -> None:
         self.limits = LIMITS
-        self.is_busy = False
+        self.exchanges = SimpleNamespace(is_busy=False, log_long_waits=lambda: None)
         self.reachability = HostReachability()
         self.authorities = frozenset({HOST})
         self.probe_times: list[float] = []
@@ -39,9 +40,6 @@ class UnreachableClient:
         now = trio.current_time()
         self.reachability.begin_attempt(HOST, now=now)
         self.reachability.failed(HOST, started=now, now=now)
-
-    def log_long_waits(self) -> None:
-        """Do nothing, because no request is waiting."""
 
     def close_stale_connections(self) -> None:
         """Do nothing, because there is no connection."""
