@@ -33,7 +33,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -52,7 +52,7 @@ from p2pmods.config.policy.marks import UPSTREAM_STATES, VersionRefused
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.proxy.fetch.peers.by_hash import download_by_hash
 from p2pmods.proxy.fetch.request import FetchRequest
-from p2pmods.proxy.fetch.search import Place, Search, SourceOutcome, Sources
+from p2pmods.proxy.fetch.search import Search, SourceOutcome, Sources
 from p2pmods.proxy.fetch.withdrawals import refused_failure
 from p2pmods.proxy.ingest.fetch_result import (
     CachedOnlyMiss,
@@ -318,7 +318,7 @@ class Fetcher:
             return remote
         else:
             from_peers = None if self._peers is None else self._peers.fetcher.explain_miss(key)
-            tried += filter(None, [from_peers, search.outcomes.get(Place.BUCKET), remote])  # The last one decides.
+            tried += filter(None, [from_peers, search.bucket_error, remote])  # The last one decides.
         if key.kind is FileKind.INFO and await self._can_synthesize(request):
             return synthesized_info(key)
         advice = self._team_advice(key, request.h1) or self._go_sum_advice(request, tried[-1])
@@ -332,27 +332,49 @@ class Fetcher:
         return self.local_files.has_mod_or_zip(request.key.module, request.h1)
 
     async def _search_remote(self, search: Search) -> FetchResult | SourceError:
-        """Go through the tables of the sources on other machines, and return the file or the last error."""
+        """Search the sources on other machines, and return the file or the last error."""
+        if has_waiting_client():
+            return await self._search_and_finish(search)
+        return await self._prefetch(search)
+
+    async def _prefetch(self, search: Search) -> FetchResult | SourceError:
+        """Search for a file that no client has requested yet, and remember its source for the first one that does."""
         key = search.request.key
-        is_shared = self._is_shared(key)
-        tables = (
-            (team_sources, slow_team_sources) if is_shared else (default_sources, slow_default_sources, last_sources)
-        )
-        is_prefetch = not has_waiting_client()
-        outcome: FetchResult | SourceError = Unavailable("search", "no source could be tried")
-        with self._as_prefetch(key) if is_prefetch else nullcontext() as scope, ExitStack() as stack:
-            stack.callback(lambda: search.finish(outcome))
-            for table in tables:
-                if table is tables[1] and not await self._reopen_slow_upstream(search):
-                    continue
-                outcome = await race_outcomes(table(search), SourceError) or outcome
-                if isinstance(outcome, (FetchResult, *_FINAL_ERRORS)):
-                    break
-        if scope is not None and scope.cancelled_caught:
+        with self._as_prefetch(key) as scope:
+            outcome = await self._search_and_finish(search)
+        if scope.cancelled_caught:
             return Unavailable("prefetch", "canceled, because its command has ended")
-        is_unreported = is_prefetch and not has_waiting_client() and Place.OTHER_SEARCH not in search.outcomes
-        if isinstance(outcome, FetchResult) and is_unreported:
+        is_reported = has_waiting_client() or search.is_from_other_search
+        if isinstance(outcome, FetchResult) and not is_reported:
             self._prefetch_sources[key] = replace(outcome, body=None, open=None)  # Do not keep the file open.
+        return outcome
+
+    async def _search_and_finish(self, search: Search) -> FetchResult | SourceError:
+        """Go through the tables, and pass the outcome to the searches that wait for this one."""
+        outcome = None
+        try:
+            if self._is_shared(search.request.key):
+                outcome = await self._search_team_tables(search)
+            else:
+                outcome = await self._search_default_tables(search)
+        finally:
+            search.finish(outcome)
+        return outcome or Unavailable("search", "no source could be tried")
+
+    async def _search_team_tables(self, search: Search) -> SourceOutcome:
+        outcome = await race_outcomes(team_sources(search), SourceError)
+        if not _is_final(outcome) and await self._must_wait_for_upstream(search):
+            search.allow_upstream_again()
+            outcome = await race_outcomes(slow_team_sources(search), SourceError) or outcome
+        return outcome
+
+    async def _search_default_tables(self, search: Search) -> SourceOutcome:
+        outcome = await race_outcomes(default_sources(search), SourceError)
+        if not _is_final(outcome) and await self._must_wait_for_upstream(search):
+            search.allow_upstream_again()
+            outcome = await race_outcomes(slow_default_sources(search), SourceError) or outcome
+        if not _is_final(outcome):
+            outcome = await race_outcomes(last_sources(search), SourceError) or outcome
         return outcome
 
     @contextmanager
@@ -365,10 +387,10 @@ class Fetcher:
             finally:
                 self._prefetching.pop(key, None)
 
-    async def _reopen_slow_upstream(self, search: Search) -> bool:
-        """Allow another attempt at an upstream that was only unresponsive, if a client cannot do without the file.
+    async def _must_wait_for_upstream(self, search: Search) -> bool:
+        """Return whether the upstream was only unresponsive, and a client cannot do without the file.
 
-        A client that has joined a background search makes that attempt in a search of its own, which may use its
+        A client that has joined a background search tries again in a search of its own, which may use its
         credentials and version control.
         """
         key = search.request.key
@@ -377,9 +399,7 @@ class Fetcher:
         is_info = key.kind is FileKind.INFO
         if is_info and (await self._can_synthesize(search.request) or await is_redundant_probe(key.module.path)):
             return False
-        if is_allowed := has_waiting_client() and current_context().purpose.may_prompt:
-            del search.outcomes[Place.UPSTREAM]
-        return is_allowed
+        return has_waiting_client() and current_context().purpose.may_prompt
 
     def _team_advice(self, key: FileKey, h1: str | None) -> str:
         """Return the advice to create a team if only a peer's cache could still have the file, or else ""."""
@@ -410,6 +430,10 @@ class Fetcher:
     def may_be_with_teammates(self, key: FileKey) -> bool:
         """Return whether only teammates could supply the file now, if the node knew its hash."""
         return self._peers is not None and self._upstream.state.is_down and self._peers.fetcher.has_private_peers(key)
+
+
+def _is_final(outcome: SourceOutcome) -> bool:
+    return isinstance(outcome, (FetchResult, *_FINAL_ERRORS))
 
 
 def _deserves_own_attempt(outcome: Outcome, *, joined_prefetch: bool, joined_search: bool) -> bool:

@@ -119,27 +119,35 @@ class Sources:
         return self.write_behind.get(key) or (None if self.peers is None else self.peers.metadata_cache.get(key))
 
 
-class Place(Enum):
-    """Where a search has looked. Several sources can lead to one place."""
+class _UpstreamAttempt(Enum):
+    """The state of `Search.upstream` while the upstream has not failed."""
 
-    OTHER_SEARCH = auto()  # recorded only if that search has delivered the file
-    TEAMMATES = auto()
-    NEIGHBORS = auto()
-    BUCKET = auto()
-    UPSTREAM = auto()
+    ALLOWED = auto()
+    RUNNING = auto()
+
+
+class _TeamAttempt(Enum):
+    """The state of the requests to teammates while no teammate's file has been refused."""
+
+    ALLOWED = auto()
+    GIVEN_UP = auto()  # because the search has turned out to be a redundant probe
 
 
 class Search:
     """One search for one file, with a method for each source.
 
     Each of these methods returns a `SourceOutcome`. Sources can run in parallel, and know of each other only through
-    `outcomes`. That has the places that have been asked, each with its error, or with None if it has not failed.
+    the state of each attempt. That state is the error if the attempt has failed. Only this class changes it.
     """
 
     def __init__(self, sources: Sources, request: FetchRequest) -> None:
         self.limits = sources.limits
         self.request = request
-        self.outcomes: dict[Place, SourceError | None] = {}
+        self._upstream: _UpstreamAttempt | SourceError = _UpstreamAttempt.ALLOWED
+        self._team: _TeamAttempt | Refused = _TeamAttempt.ALLOWED
+        self._bucket_error: SourceError | None = None
+        self._has_asked_neighbors = False
+        self._is_from_other_search = False
         self._sources = sources
         self._key = key = request.key
         self._h1 = request.h1
@@ -151,7 +159,20 @@ class Search:
 
     @property
     def upstream_error(self) -> SourceError | None:
-        return self.outcomes.get(Place.UPSTREAM)
+        return self._upstream if isinstance(self._upstream, SourceError) else None
+
+    @property
+    def bucket_error(self) -> SourceError | None:
+        return self._bucket_error
+
+    @property
+    def is_from_other_search(self) -> bool:
+        """Whether `running_search` has delivered the file."""
+        return self._is_from_other_search
+
+    def allow_upstream_again(self) -> None:
+        """Forget that the upstream has failed."""
+        self._upstream = _UpstreamAttempt.ALLOWED
 
     # Sources on this machine
 
@@ -239,7 +260,7 @@ class Search:
                 if self._sources.store.pinned.has(mod, h1) or await fetch(replace(self.request, key=mod)):
                     found = await private_modules.copy_info(mesh, key.module) or synthesized_info(key)
         except Refused as error:
-            self.outcomes[Place.TEAMMATES] = error
+            self._team = error
             return None if self.upstream_error is None else error  # `origin` reports it, unless it failed too early.
         return found
 
@@ -250,7 +271,7 @@ class Search:
             return None
         outcome = await self._download(self._h1, spool)
         if isinstance(outcome, SourceError):
-            return self.outcomes.get(Place.TEAMMATES) or outcome
+            return self._team if isinstance(self._team, Refused) else outcome
         self._sources.peers.private_modules.record_origin_download(self._key)
         return outcome
 
@@ -259,7 +280,7 @@ class Search:
         assert self._sources.peers is not None
         private_modules = self._sources.peers.private_modules
         mesh = private_modules.mesh_for(self._key.module.path)
-        if mesh is not None and self._h1 is None and Place.TEAMMATES not in self.outcomes and has_waiting_client():
+        if mesh is not None and self._h1 is None and self._team is _TeamAttempt.ALLOWED and has_waiting_client():
             ask = partial(self._from_copies, private_modules, mesh, is_last_resort=is_last_resort)
             return await self._unless_redundant(ask)
         return None
@@ -275,7 +296,7 @@ class Search:
         except Refused as error:
             if self._is_not_found:
                 return None
-            self.outcomes[Place.TEAMMATES] = error  # A second attempt at the origin reports it too.
+            self._team = error  # A second attempt at the origin reports it too.
             return error
 
     async def _unless_redundant(self, ask: Callable[[], Awaitable[SourceOutcome]]) -> SourceOutcome:
@@ -284,7 +305,8 @@ class Search:
             return await ask()
 
         def give_up() -> None:
-            self.outcomes.setdefault(Place.TEAMMATES)
+            if self._team is _TeamAttempt.ALLOWED:
+                self._team = _TeamAttempt.GIVEN_UP
 
         return await unless_redundant(self._key.module.path, ask, give_up)
 
@@ -301,9 +323,9 @@ class Search:
         An `.info` file has no hash, so it is synthesized from the version.
         """
         sources, key = self._sources, self._key
-        if self._h1 is None or sources.peers is None or Place.NEIGHBORS in self.outcomes:
+        if self._h1 is None or sources.peers is None or self._has_asked_neighbors:
             return None
-        self.outcomes[Place.NEIGHBORS] = None
+        self._has_asked_neighbors = True
         if not await sources.peers.fetcher.may_ask_by_hash(key.module.path):
             return None
         if key.kind is FileKind.INFO:
@@ -344,7 +366,7 @@ class Search:
         searches = self._sources.searches
         while (other := searches.setdefault(self._shared_key, self._result)) is not self._result:
             if (found := await other.wait()) is not None and found.cacheable:
-                self.outcomes[Place.OTHER_SEARCH] = None
+                self._is_from_other_search = True
                 return found
         return None
 
@@ -372,7 +394,7 @@ class Search:
 
     async def bucket(self, spool: Spool | None = None, incoming: IncomingFile | None = None) -> FetchResult | None:
         """Download the file from the bucket, unless that has already failed in this search, or the bucket is slow."""
-        has_failed = self.outcomes.get(Place.BUCKET) is not None
+        has_failed = self._bucket_error is not None
         return None if has_failed else await self._from_bucket(spool, incoming, is_last_resort=False)
 
     async def bucket_as_last_resort(self) -> FetchResult | None:
@@ -382,9 +404,9 @@ class Search:
         """
         is_probe = self._is_not_found and self._key.kind is FileKind.INFO
         found = None
-        if isinstance(self.outcomes.get(Place.BUCKET), Unavailable) and not is_probe:
+        if isinstance(self._bucket_error, Unavailable) and not is_probe:
             found = await self._from_bucket(None, None, is_last_resort=True)
-        return synthesized_info(self._key) if isinstance(self.outcomes.get(Place.BUCKET), PlaceholderInfo) else found
+        return synthesized_info(self._key) if isinstance(self._bucket_error, PlaceholderInfo) else found
 
     async def home(self) -> SourceOutcome:
         """Ask the version's home in each swarm, teams first.
@@ -430,17 +452,17 @@ class Search:
 
     async def upstream(self, spool: Spool | None = None) -> SourceOutcome:
         """Download the file from the GOPROXY list, unless this search is already doing so or has failed to."""
-        if Place.UPSTREAM in self.outcomes:
+        if self._upstream is not _UpstreamAttempt.ALLOWED:
             return None
         # Register only a leading search, because `finish` is not called for one that skipped `running_search`.
         if self._sources.searches.get(self._shared_key) is self._result:
             self._sources.downloads[self._key] = self._result
-        self.outcomes[Place.UPSTREAM] = None
+        self._upstream = _UpstreamAttempt.RUNNING
         try:
             return await self._download(None, spool)
         finally:
             if self.upstream_error is None:  # A download that was canceled may be repeated.
-                del self.outcomes[Place.UPSTREAM]
+                self._upstream = _UpstreamAttempt.ALLOWED
 
     async def providers(self) -> FetchResult | None:
         """Request metadata from any peer that has it.
@@ -518,18 +540,25 @@ class Search:
         except SourceError as error:
             if spool is None:  # The caller's spool is used again, for the upstream.
                 sink.discard()
-            self.outcomes[Place.BUCKET] = error
+            self._bucket_error = error
             return None
         except BaseException:
             sink.discard()
             raise
-        self.outcomes[Place.BUCKET] = None
+        self._bucket_error = None
         return found
 
     async def _claim(self, peers: PeerFetcher, contest: Contest) -> SourceOutcome:
         """Claim the zip in every swarm that has peers."""
+        meshes = peers.directories(self._key.module.path)
+        if not meshes:
+            return None
+        chain = self._new_chain(peers, contest)
+        return await _from_peers(chain.run(meshes))
+
+    def _new_chain(self, peers: PeerFetcher, contest: Contest) -> ClaimChain:
         sources = self._sources
-        chain = ClaimChain(
+        return ClaimChain(
             key=self._key,
             peers=peers,
             contest=contest,
@@ -540,10 +569,6 @@ class Search:
             upstream_error=lambda: self.upstream_error,
             on_peer_source=partial(sources.block_check.start, self._key),
         )
-        if meshes := peers.directories(self._key.module.path):
-            with error_boundary("a download from peers", expected=P2pmodsError):
-                return await chain.run(meshes)
-        return None
 
     async def _download(
         self, h1: str | None = None, spool: Spool | None = None, incoming: IncomingFile | None = None
@@ -568,7 +593,7 @@ class Search:
                     key, incoming or target, accept, listener=incoming or NULL_LISTENER, by_ranges=by_ranges
                 )
         except SourceError as error:
-            self.outcomes[Place.UPSTREAM] = error
+            self._upstream = error
             # This user needs neither a guess nor a guest's choice, so their refusal is no reason for an alarm.
             is_guess = self._h1 is None and not current_context().purpose.may_use_vcs and not has_waiting_client()
             if isinstance(error, PolicyRefusal) and not (is_guess or is_for_guest()):

@@ -69,18 +69,24 @@ class ClaimChain:
     on_peer_source: Callable[[], None]
     _passed_over: set[str] = field(default_factory=set)  # teammates behind a VPN that may have the zip
 
-    async def run(self, meshes: Sequence[Mesh], *, is_second_round: bool = False) -> FetchResult | SourceError:
+    async def run(self, meshes: Sequence[Mesh]) -> FetchResult | SourceError:
         """Claim the zip in `meshes`, in that order. Return the zip, or else why the upstream has failed."""
+        outcome = await self._run_round(meshes)
+        if self._passed_over and isinstance(outcome, SourceError) and not isinstance(outcome, PolicyRefusal):
+            teams = [mesh for mesh in meshes if not mesh.policy.is_public]
+            return await self._run_round(teams)
+        return outcome
+
+    async def _run_round(self, meshes: Sequence[Mesh]) -> FetchResult | SourceError:
+        nearby = [mesh for mesh in meshes if not self._is_behind_vpn(mesh)]
         result: FetchResult
         try:
-            if nearby := [mesh for mesh in meshes if not self._is_behind_vpn(mesh)]:
+            if nearby:
                 result, _ = await self.nursery.start(self._claim, nearby, ())
             else:
                 result, _ = await self._download((), ExitStack())
         except SourceError as error:
-            if is_second_round or not self._passed_over or isinstance(error, PolicyRefusal):
-                return error
-            return await self.run([mesh for mesh in meshes if not mesh.policy.is_public], is_second_round=True)
+            return error
         return result
 
     def _is_behind_vpn(self, mesh: Mesh) -> bool:
