@@ -83,7 +83,7 @@ def _max_clone_bytes(context: NodeContext) -> float:
     if limit is None:
         return math.inf
     try:
-        statistics = context.store.statistics()
+        statistics = context.store.counts.statistics()
     except StoreError:
         return 0
     return limit - (statistics.bytes - statistics.linked_bytes)

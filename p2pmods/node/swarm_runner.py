@@ -172,7 +172,7 @@ class SwarmRunner:
         sumdb, peer_sumdb, upstream = parts.sumdb, parts.peer_sumdb, parts.upstream
 
         def on_uploaded(peer: str, key: FileKey, size: int, files: int) -> None:
-            parts.store.count_upload(size, files)
+            parts.store.traffic.count_upload(size, files)
             if policy.is_team_module(key.module.path):
                 parts.store.log_upload(key, peer)
 

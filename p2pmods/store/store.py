@@ -2,7 +2,8 @@
 
 Files are stored in the layout of Go's module cache, and a SQLite index records the hashes, source and evidence of
 each. The store also keeps marks (records that a version must not be served), upstream responses for use in an outage,
-alarms, the queue of files that need a proof, and traffic counters. The package docstring defines these terms.
+and the queue of files that need a proof. Its `alarms`, `traffic` and `counts` have modules of their own. The package
+docstring defines these terms.
 
 Every method may be called from any thread. Methods documented as blocking read or sync files, so call them in a
 worker thread; the others are quick. When the disk is full or failing, commits raise StoreError but reads continue to
@@ -11,27 +12,25 @@ work.
 
 from __future__ import annotations
 
-import itertools
 import os
 import time
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.base.concurrency.request_context import is_for_guest
 from p2pmods.base.errors import HashMismatch, MalformedData, StoreChanged, StoreError, ZipRefused
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.policy.marks import Mark, MarkState
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.store.alarms import AlarmRecords
 from p2pmods.store.commit import Committer, Content
-from p2pmods.store.core import QUARANTINED, StoreCore
+from p2pmods.store.core import StoreCore
 from p2pmods.store.corruption_checks import FileVerifier, Scrubber, ScrubReport
+from p2pmods.store.counts import StoreCounts
 from p2pmods.store.datadir import fs, lifecycle
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.eviction_and_withdrawal import Evictor, Withdrawer
-from p2pmods.store.files import quarantine
 from p2pmods.store.files.manifests import COPY_SUFFIX, ManifestFiles
 from p2pmods.store.files.sumdb import FROZEN_FILE
 from p2pmods.store.files.temp import TempFile
@@ -41,18 +40,16 @@ from p2pmods.store.index.bucket_queue import BucketQueue
 from p2pmods.store.index.upstream_verdicts import Verdicts
 from p2pmods.store.module_cache import ModuleCache, ModuleCacheScanner
 from p2pmods.store.pinned import PinnedFiles
-from p2pmods.store.savings import RECENT_DAYS, PeriodSavings, Savings
+from p2pmods.store.savings import Savings
+from p2pmods.store.traffic import TrafficRecorder
 from p2pmods.store.trust.evidence import SourceKind
 from p2pmods.store.trust.file_verification import admit
 from p2pmods.store.types import (
-    Alarm,
     CachedVersion,
-    FileTraffic,
     RefusedFile,
     RemoveReport,
     StoredFile,
     StoredZip,
-    Usage,
     evidence_strength,
 )
 
@@ -67,50 +64,9 @@ if TYPE_CHECKING:
     from p2pmods.store.trust.file_verification import ExpectedHash, VerifiedFile
     from p2pmods.store.trust.manifest import Signers
 
-__all__ = ["Store", "StoreStatistics", "StoredFile"]
+__all__ = ["Store", "StoredFile"]
 
 _MAX_LOGGED_EVENTS: Final = 250  # recent refusals and private uploads, which are not logged again
-MAX_COUNTING_SHARE: Final = 0.02  # largest fraction of time spent counting the files in the module cache
-MAX_EVIDENCE_READ_SIZE: Final = 1 << 20  # bytes; an evidence.json or a signed note typically has a few thousand
-_UPLOAD_COUNTER: Final = "given"
-_SOURCES: Final = frozenset(kind.value for kind in SourceKind)
-_STORED_ZIPS: Final = "SELECT COUNT(*) FROM files WHERE kind = 'zip' AND place = 0"
-# A rejected file in Go's module cache has a fingerprint but no hash.
-_MODULE_CACHE_ZIPS: Final = (
-    "SELECT COUNT(*) FROM files AS c WHERE place = 1 AND kind = 'zip' AND (sha256 != '' OR fingerprint = '') AND NOT"
-    " EXISTS (SELECT 1 FROM files AS s WHERE (s.path, s.version, s.kind, s.place) = (c.path, c.version, 'zip', 0))"
-)
-
-
-def _no_traffic() -> dict[str, FileTraffic]:
-    return {kind.value: FileTraffic() for kind in SourceKind}
-
-
-@dataclass(frozen=True, slots=True)
-class StoreStatistics:
-    """The store's contents, excluding the module cache, and its traffic. The defaults describe an empty store.
-
-    `traffic` counts the files served from each source, keyed by `P2pmods-Source` value, and `uploaded` counts the
-    files sent to peers. Both are totals over all runs; the `_since_start` fields cover only this run. `disk_error` is
-    the last disk or index error that the store worked around, and is cleared by a successful commit.
-    """
-
-    modules: int = 0
-    files: int = 0
-    bytes: int = 0
-    linked_bytes: int = 0  # the part of `bytes` that is in hard links into Go's module cache, as last counted
-    quarantined: int = 0
-    alarms: tuple[Alarm, ...] = ()
-    traffic: Mapping[str, FileTraffic] = field(default_factory=_no_traffic)
-    uploaded: FileTraffic = field(default_factory=FileTraffic)
-    traffic_since_start: Mapping[str, FileTraffic] = field(default_factory=_no_traffic)
-    uploaded_since_start: FileTraffic = field(default_factory=FileTraffic)
-    disk_error: str | None = None
-    traffic_today: Mapping[str, FileTraffic] = field(default_factory=_no_traffic)
-    saved_today: PeriodSavings = field(default_factory=PeriodSavings)
-    saved_recently: PeriodSavings = field(default_factory=PeriodSavings)
-    deltas: FileTraffic = field(default_factory=FileTraffic)  # the delta downloads and the bytes that they saved
-    deltas_since_start: FileTraffic = field(default_factory=FileTraffic)
 
 
 class Store:
@@ -127,36 +83,27 @@ class Store:
         self.marks = core.marks.lookup
         self.all_marks = core.marks.all
         self._generation_rules = self.rules  # the rules that `generation` has accounted for
-        self._evidence = quarantine.EvidenceDirectory(core.layout, core.limits)
         self.verdicts = Verdicts(core.database, core.clock, core.limits)
         self.bucket_queue = BucketQueue(core.database, includes_unproven=uploads_private)
         self.file_rows = core.rows  # for queries; files are added and removed through this class
         self.side_tables = core.side_tables  # likewise for queries
         self.upstream_lists = core.upstream_lists
         self.audit = core.audit  # for events that do not change the store
-        self._requested: dict[FileKey, float] = {}  # request times that are not in the index yet
-        self._flushed_at = core.clock()
-        # Cached counts. Each tuple starts with the value of `Database.writes` at the time of counting.
-        self._totals: tuple[int, tuple[int, int, int]] = (-1, (0, 0, 0))
-        self._is_counted = False  # whether the next `statistics` may use the counts of `refresh_counts`
-        self._stored_zips = self._module_cache_zips = 0
-        self._unproven: tuple[int, dict[str, int]] = (-1, {})
-        self._unproven_zips: tuple[int, set[tuple[str, str]]] = (-1, set())
-        self._in_module_cache: tuple[int, Usage] = (-1, Usage())
-        self._next_count_at = 0.0  # monotonic time before which the module cache is not recounted
+        self.traffic = TrafficRecorder(core, self.verdicts)
         self._lock = lock
         self.limits = core.limits
         self._verifier = FileVerifier(core)
         self._committer = Committer(core, self._verifier)
         self._withdrawer = Withdrawer(core)
-        self._evictor = Evictor(core, self._requested)
+        self._evictor = Evictor(core, self.traffic.requested)
         self._scrubber = Scrubber(core, self._verifier)
         self._limiter = trio.CapacityLimiter(core.limits.max_verify_threads)
         self.pinned = PinnedFiles(core.layout, core.side_tables, core.limits.max_pinned_bytes)
         self.savings = Savings(core.counters, core.unused_files)
         self.manifests = ManifestFiles(core.layout)
         self.copied_manifests = ManifestFiles(core.layout, COPY_SUFFIX)
-        self.linked_bytes = 0  # the size of the zips that `find_linked_zips` found last
+        self.alarms = AlarmRecords(core, self._withdrawer)
+        self.counts = StoreCounts(core, self.pinned, self.savings, self.alarms)
         self._logged_refusals: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_MAX_LOGGED_EVENTS)
         self._logged_uploads: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_MAX_LOGGED_EVENTS)
 
@@ -189,7 +136,7 @@ class Store:
         """Save the counters, close the index and release the lock. It is safe to call this more than once."""
         if self._lock.is_locked:
             with suppress(StoreError):
-                self.flush()
+                self.traffic.flush()
             self._core.database.close()
             self._lock.release()
 
@@ -220,6 +167,14 @@ class Store:
         self._core.check_disk()
         return self._core.disk_error or self.low_space_message()
 
+    def is_frozen(self, database: str) -> bool:
+        """Return whether this checksum database has signed conflicting logs, so that its new data is not trusted."""
+        return (self._core.layout.sumdb / database / FROZEN_FILE).exists()
+
+    def low_space_message(self) -> str | None:
+        """Return a message if the disk is so low on space that new files should not be cached, else None."""
+        return low_space_message(self._core.layout.data)
+
     def rotate_log(self) -> bool:
         """Compact the audit log if it is large enough, and return whether it was. Blocks. Raises StoreError."""
         return rotate_audit(self._core)
@@ -249,12 +204,8 @@ class Store:
             raise trio.WouldBlock  # The file has changed, or a crash prevented its row from being written.
         if row.synthesized:
             return None
-        self._record_request(key)
+        self.traffic.record_request(key)
         return row
-
-    def _record_request(self, key: FileKey) -> None:
-        if not is_for_guest():
-            self._requested[key] = self._core.clock()
 
     async def get(self, key: FileKey) -> StoredFile | None:
         """Return the file, verifying it again in a worker thread if its status has changed.
@@ -268,7 +219,7 @@ class Store:
         except trio.WouldBlock:
             stored = await trio.to_thread.run_sync(self._verify_or_none, key, limiter=self._limiter)
             if stored is not None:
-                self._record_request(key)
+                self.traffic.record_request(key)
         else:
             if stored is not None:
                 await trio.lowlevel.checkpoint()
@@ -401,7 +352,7 @@ class Store:
 
     def guest_files(self, path: str) -> set[FileKey]:
         """Return the files of a module that only the guests of `p2pmods share` have requested. Raises StoreError."""
-        return {key for key in self.file_rows.guest_files(path) if key not in self._requested}
+        return {key for key in self.file_rows.guest_files(path) if key not in self.traffic.requested}
 
     def imported_versions(self, path: str, bucket_url: str) -> list[str]:
         """Return the versions of `path` whose trusted zips were published or imported. Raises StoreError.
@@ -503,16 +454,6 @@ class Store:
         """Return the zip `key` as `zips_page` would list it, or None. Blocks briefly. Raises StoreError."""
         return self._core.rows.evictable_zip(key)
 
-    def find_linked_zips(self) -> set[FileKey]:
-        """Return the zips that are hard links into Go's module cache. Blocks. Raises StoreError."""
-        linked = {}
-        for key, size in self.file_rows.adopted_zips():
-            with suppress(OSError):
-                if os.lstat(self._core.layout.file_name(key)).st_nlink > 1:
-                    linked[key] = size
-        self.linked_bytes = sum(linked.values())
-        return set(linked)
-
     def drop_copy(self, key: FileKey, h1: str) -> None:
         """Delete a private file that was kept for teammates, unless a local build has requested it. Blocks."""
         if self.pinned.drop_expendable(key, h1) and key.kind is FileKind.MOD:
@@ -544,19 +485,6 @@ class Store:
         All files of the version are quarantined. The mark takes effect even if this raises StoreError.
         """
         self._withdrawer.withdraw(Mark(key.module, MarkState.POISONED, key.kind.value, reason, self._core.clock()))
-
-    def unpoison(self, module: ModuleVersion) -> bool:
-        """Remove the poison mark at the user's request. Return False if there was none."""
-        return self._withdrawer.lift(module, MarkState.POISONED)
-
-    def acknowledge(self, alarms: Sequence[Alarm]) -> None:
-        """Mark `alarms` as acknowledged, and allow their poisoned versions again. Blocks. Raises StoreError."""
-        for alarm in alarms:
-            if alarm.poisoned is not None:
-                self.unpoison(alarm.poisoned)
-        self._core.side_tables.put_alarms([replace(alarm, acknowledged=True) for alarm in alarms])
-        for alarm in alarms:
-            self._core.audit.alarm("acknowledged", alarm.id)
 
     def remove(self, module: ModuleVersion) -> RemoveReport:
         """Remove all files of `module` and leave a tombstone, which takes effect even if this raises StoreError."""
@@ -593,54 +521,6 @@ class Store:
             with self._core.path_lock(path):
                 self._core.update_file_proxy(path)
 
-    # Alarms
-
-    def save_conflict(
-        self, key: FileKey | str, details: Mapping[str, Any], blobs: Mapping[str, bytes | Path]
-    ) -> str | None:
-        """Permanently save both sides of a conflict about `key`, and return the directory's name under `evidence/`.
-
-        `blobs` maps file names to contents, or to files to link or copy. A repeated conflict is saved only once.
-        Returns None if `evidence/` is full. Blocks. Raises StoreError.
-        """
-        core = self._core
-        with fs.as_store_error("save evidence in", core.layout.evidence):
-            return self._evidence.save(key, details, blobs, core.clock())
-
-    def read_evidence(self, name: str) -> bytes | None:
-        """Return the file `name` under `evidence/`, or None if it is missing or exceeds MAX_EVIDENCE_READ_SIZE."""
-        try:
-            with fs.stream_regular(self._core.layout.evidence / name) as file:
-                data = file.read(MAX_EVIDENCE_READ_SIZE + 1)
-        except (OSError, ValueError):
-            return None
-        return data if len(data) <= MAX_EVIDENCE_READ_SIZE else None
-
-    def raise_alarm(self, alarm_id: str, text: str, evidence: str | None = None) -> None:
-        """Show an alarm until the user acknowledges it. Raising it again resets that. Raises StoreError."""
-        self._core.audit.alarm("alarm", alarm_id, text, evidence)
-        self._core.side_tables.put_alarms([Alarm(alarm_id, self._core.clock(), text, evidence, acknowledged=False)])
-
-    def alarms(self) -> list[Alarm]:
-        """Return all alarms ever raised, plus one for each currently poisoned version, oldest first.
-
-        Raises StoreError.
-        """
-        alarms = self._core.side_tables.alarms()
-        poisoned = [mark for mark in self._core.marks.all() if mark.state is MarkState.POISONED]
-        if not poisoned:
-            return list(alarms)
-        by_id = {alarm.id: alarm for alarm in alarms}
-        for mark in poisoned:
-            text = str(mark)
-            alarm = Alarm(f"poisoned:{mark.module}", mark.at, text, None, acknowledged=False)
-            by_id[alarm.id] = alarm
-        return sorted(by_id.values(), key=lambda alarm: (alarm.since, alarm.id))
-
-    def is_frozen(self, database: str) -> bool:
-        """Return whether this checksum database has signed conflicting logs, so that its new data is not trusted."""
-        return (self._core.layout.sumdb / database / FROZEN_FILE).exists()
-
     # The proof queue, which consists of the rows of `files` that have no proof
 
     def unproven_due(
@@ -653,148 +533,3 @@ class Store:
         """Exclude each module from `unproven_due` for the given number of seconds. Raises StoreError."""
         now = self._core.clock()
         self._core.rows.postpone({module: now + wait for module, wait in seconds.items()})
-
-    def unproven_by_path(self) -> dict[str, int]:
-        """Return, for each module path, the number of `.mod` files and zips that have no proof.
-
-        This includes the module cache and private paths. Raises StoreError.
-        """
-        writes = self._core.database.writes
-        if self._unproven[0] != writes:
-            self._unproven = writes, self._core.rows.unproven_by_path()
-        return self._unproven[1]
-
-    def unproven_zips(self) -> set[tuple[str, str]]:
-        """Return the path and version of each zip without a proof, including pinned ones. Raises StoreError."""
-        writes = self._core.database.writes
-        if self._unproven_zips[0] != writes:
-            pinned = {(module.path, module.version) for module in self.pinned.modules(FileKind.ZIP)}
-            self._unproven_zips = writes, pinned.union(self._core.rows.unproven_zips())
-        return self._unproven_zips[1]
-
-    def refresh_counts(self) -> None:
-        """Count the files now, so that the next calls to `statistics` and `module_cache_usage` are quick.
-
-        Blocks in proportion to the size of the store. Never raises.
-        """
-        with suppress(StoreError):
-            self._count_store()
-            self._is_counted = True
-            self.find_linked_zips()
-            self.module_cache_usage()
-
-    def zip_counts(self) -> tuple[int, int]:
-        """Return the number of zips in the store, and the number that only Go's module cache has.
-
-        This does not query the index: the numbers are as of the last `statistics` and `module_cache_usage`.
-        """
-        return self._stored_zips, self._module_cache_zips
-
-    def _count_store(self) -> None:
-        writes = self._core.database.writes
-        if self._totals[0] != writes:
-            self._stored_zips = self._count_rows(_STORED_ZIPS)
-            self._totals = (writes, self._core.rows.totals())
-
-    def _count_rows(self, sql: str) -> int:
-        return int(self._core.database.query_separately(lambda connection: connection.execute(sql).fetchone()[0]))
-
-    # Traffic
-
-    def count_served(self, kind: SourceKind, size: int) -> None:
-        """Count a response of `size` bytes as served from a source of this kind."""
-        self._core.counters.add(kind.value, 1, size)
-        self._flush_if_due()
-
-    def count_upload(self, size: int, files: int = 1) -> None:
-        self._core.counters.add(_UPLOAD_COUNTER, files, size)
-        self._flush_if_due()
-
-    @property
-    def has_unsaved_counts(self) -> bool:
-        """Whether a crash would lose traffic counts. Requests flush them only while more requests keep coming."""
-        return self._core.counters.has_unsaved or self._core.unused_files.has_unsaved
-
-    def flush(self) -> None:
-        """Save the counters, verdicts and request times. Blocks. Raises StoreError."""
-        for _ in range(0, len(self._requested) + 1, self._core.limits.flush_batch_size):
-            self._flush_batch()
-
-    def _flush_batch(self) -> bool:
-        """Save the counters, the verdicts and one batch of request times. Return whether there may be more."""
-        self._core.unused_files.flush()
-        self._core.counters.flush()
-        self.verdicts.flush()
-        requested = dict(itertools.islice(self._requested.copy().items(), self._core.limits.flush_batch_size))
-        if requested:
-            self._core.rows.touch(requested)
-        # Remove them only now that the rows have the times; `Evictor` relies on it.
-        for key, at in requested.items():
-            if self._requested.get(key) == at:
-                self._requested.pop(key, None)
-        return len(requested) == self._core.limits.flush_batch_size
-
-    def _flush_if_due(self) -> None:
-        # Use the absolute value, because the clock may have been set back.
-        if abs(self._core.clock() - self._flushed_at) <= self._core.limits.flush_interval:
-            return
-        try:
-            if self._flush_batch():
-                return  # The next request flushes another batch.
-        except StoreError as error:
-            self._core.disk_error = str(error)
-        self._flushed_at = self._core.clock()
-
-    def low_space_message(self) -> str | None:
-        """Return a message if the disk is so low on space that new files should not be cached, else None."""
-        return low_space_message(self._core.layout.data)
-
-    def statistics(self) -> StoreStatistics:
-        """Return the store's statistics. Never raises: a broken index is reported in `disk_error`."""
-        core = self._core
-        alarms: tuple[Alarm, ...] = ()
-        try:
-            alarms = tuple(self.alarms())
-            is_counted, self._is_counted = self._is_counted, False
-            if not is_counted:
-                self._count_store()
-        except StoreError as error:
-            core.disk_error = str(error)
-        modules, files, size = self._totals[1]
-        total = core.counters.total()
-        return StoreStatistics(
-            modules=modules,
-            files=files,
-            bytes=size,
-            linked_bytes=min(self.linked_bytes, size),
-            quarantined=total.get(QUARANTINED, FileTraffic()).files,
-            alarms=alarms,
-            traffic={name: total.get(name, FileTraffic()) for name in sorted(_SOURCES)},
-            uploaded=total.get(_UPLOAD_COUNTER, FileTraffic()),
-            traffic_since_start=self.traffic_since_start(),
-            uploaded_since_start=core.counters.since_start().get(_UPLOAD_COUNTER, FileTraffic()),
-            disk_error=core.disk_error or self.low_space_message(),
-            traffic_today={name: core.counters.today(name) for name in _SOURCES},
-            saved_today=self.savings.last_days(1),
-            saved_recently=self.savings.last_days(RECENT_DAYS),
-            deltas=self.savings.deltas(since_start=False),
-            deltas_since_start=self.savings.deltas(since_start=True),
-        )
-
-    def module_cache_usage(self) -> Usage:
-        """Return totals for the files that only the module cache has, as last counted. Raises StoreError.
-
-        While the index is written constantly, recounts are rate limited by MAX_COUNTING_SHARE.
-        """
-        writes, now = self._core.database.writes, time.monotonic()
-        if self._in_module_cache[0] != writes and now >= self._next_count_at:
-            started = time.thread_time()
-            self._module_cache_zips = self._count_rows(_MODULE_CACHE_ZIPS)
-            self._in_module_cache = writes, self._core.rows.module_cache_usage()
-            self._next_count_at = now + (time.thread_time() - started) / MAX_COUNTING_SHARE
-        return self._in_module_cache[1]
-
-    def traffic_since_start(self) -> dict[str, FileTraffic]:
-        """Return the traffic since the store was opened. This is quicker than `statistics`, which counts files."""
-        now = self._core.counters.since_start()
-        return {name: now.get(name, FileTraffic()) for name in sorted(_SOURCES)}

@@ -319,7 +319,7 @@ async def test_malformed_copy_requests_are_ignored(world: World, cluster: Cluste
         assert await request_replication(eve, seed, "example.org/nobody/has@v1.0.0") == ReplicateAck(1)
         report = await seed_report(seed)
         assert (report["copied"], report["waiting"]) == (0, 1)
-    assert seed.node.store.statistics().files == 0
+    assert seed.node.store.counts.statistics().files == 0
     assert world.upstream.requests == []
 
 

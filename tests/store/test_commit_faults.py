@@ -226,7 +226,7 @@ async def test_descriptor_exhaustion_is_not_treated_as_corruption(
     assert await store.get(key("zip")) is None
     monkeypatch.undo()
     assert await store.get(key("zip")) is not None
-    assert store.statistics().quarantined == 0
+    assert store.counts.statistics().quarantined == 0
 
 
 @pytest.fixture

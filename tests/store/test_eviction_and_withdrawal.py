@@ -30,7 +30,7 @@ ARRIVED_AT = 1000.0  # the arrival time in tests.store.samples.UPSTREAM
 
 
 def zips(store: Store) -> dict[ModuleVersion, StoredZip]:
-    store.flush()
+    store.traffic.flush()
     found, after = store.zips_page(None)
     while after is not None:
         page, after = store.zips_page(after)
@@ -112,7 +112,7 @@ def test_request_times_are_saved_after_a_failed_flush(
     with monkeypatch.context() as patch:
         patch.setattr(store._core.rows, "touch", fail)
         with pytest.raises(StoreError):
-            store.flush()
+            store.traffic.flush()
     assert zips(store)[WIDGET].last_used == clock.now
 
 
@@ -130,7 +130,7 @@ def test_request_during_a_flush_is_not_lost(
     store.get_nowait(key("zip"))
     with monkeypatch.context() as patch:
         patch.setattr(store._core.rows, "touch", request_again)
-        store.flush()
+        store.traffic.flush()
     assert zips(store)[WIDGET].last_used == clock.now
     assert store.evict(zips(store)[WIDGET], "") > 0, "after a flush, only the row's time matters"
 
@@ -160,7 +160,7 @@ async def test_deleted_copy_matters_only_if_the_eviction_relies_on_it(store: Sto
 async def test_eviction_removes_only_the_zip(store: Store, data: Path) -> None:
     put_all(store, proven=True)
     put_all(store, NEWER)
-    before, generation, found = store.statistics(), store.generation, zips(store)[WIDGET]
+    before, generation, found = store.counts.statistics(), store.generation, zips(store)[WIDGET]
     assert store.evict(found, "no room") == found.size
     assert await store.get(key("zip")) is None
     assert not (store.modules / key("zip").url_path).exists()
@@ -168,7 +168,7 @@ async def test_eviction_removes_only_the_zip(store: Store, data: Path) -> None:
         assert read(store, key(kind)) == content_of(key(kind))
     for kind in FileKind:
         assert read(store, FileKey(NEWER, kind)) == content_of(FileKey(NEWER, kind))
-    after = store.statistics()
+    after = store.counts.statistics()
     assert (after.files, after.bytes) == (before.files - 1, before.bytes - found.size)
     assert store.generation > generation, "cached responses must be invalidated"
     assert store.marks(WIDGET) == (), "no tombstone"
@@ -204,7 +204,7 @@ def test_zip_requested_after_listing_is_not_evicted(store: Store, data: Path, is
     found = zips(store)[WIDGET]
     store.get_nowait(key("zip"))
     if is_flushed:
-        store.flush()
+        store.traffic.flush()
     assert store.evict(found, "") == 0
     assert read(store, key("zip")) == content_of(key("zip"))
     assert not any(line["event"] == "evicted" for line in audit(data))

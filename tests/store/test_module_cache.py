@@ -163,7 +163,7 @@ def test_cached_files_are_indexed_then_verified_then_queued_for_proofs(
     scanner = store.scanner(module_cache)
     report = scanner.scan()
     assert (report.files, report.new, report.deleted) == (6, 6, 0)
-    assert store.unproven_by_path() == {WIDGET.path: 2, CASED.path: 2}
+    assert store.counts.unproven_by_path() == {WIDGET.path: 2, CASED.path: 2}
     assert store.unproven_due(10) == []  # There is no hash to prove yet.
     assert scanner.verify() == 6
     assert set(store.unproven_due(10)) == {WIDGET, CASED}
@@ -171,11 +171,11 @@ def test_cached_files_are_indexed_then_verified_then_queued_for_proofs(
     assert row.in_module_cache
     assert row.path == module_cache.find(key("zip"))
     store.add_evidence(row, PROOF)
-    assert store.unproven_by_path() == {WIDGET.path: 1, CASED.path: 2}
+    assert store.counts.unproven_by_path() == {WIDGET.path: 1, CASED.path: 2}
     assert scanner.scan().new == 0
     assert scanner.verify() == 0
     store.forget_module_cache()
-    assert store.unproven_by_path() == {}
+    assert store.counts.unproven_by_path() == {}
 
 
 def test_file_in_both_store_and_module_cache_counts_once(store: Store, module_cache: ModuleCache) -> None:
@@ -183,17 +183,17 @@ def test_file_in_both_store_and_module_cache_counts_once(store: Store, module_ca
     scanner.scan()
     scanner.verify()
     put(store, key("zip"), proven=True)
-    assert store.unproven_by_path()[WIDGET.path] == 1  # the .mod
+    assert store.counts.unproven_by_path()[WIDGET.path] == 1  # the .mod
     put(store, key("mod"))
-    assert store.unproven_by_path()[WIDGET.path] == 1
+    assert store.counts.unproven_by_path()[WIDGET.path] == 1
 
 
 def test_zips_are_counted_once_and_without_go_mod_files(store: Store, module_cache: ModuleCache) -> None:
     store.scanner(module_cache).scan()
     put(store, key("zip"))
     put(store, FileKey(CASED, FileKind.MOD))
-    store.refresh_counts()
-    assert store.zip_counts() == (1, 1)
+    store.counts.refresh()
+    assert store.counts.zip_counts() == (1, 1)
 
 
 def test_the_scan_follows_what_go_adds_and_removes(store: Store, module_cache: ModuleCache) -> None:

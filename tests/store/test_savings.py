@@ -44,7 +44,7 @@ def test_the_savings_are_the_bytes_used_minus_their_downloads(tmp_path, monkeypa
         if choices.random() < 0.05:
             store.close()
             store = open_store(tmp_path)
-        counts = store.statistics().saved_recently
+        counts = store.counts.statistics().saved_recently
         assert (counts.peers + counts.cache + counts.deltas).bytes == sum(saved[day - age] for age in range(30))
         assert counts.background_upstream.bytes == sum(background[day - age] for age in range(30))
     store.close()

@@ -151,7 +151,7 @@ async def test_corrupt_file_is_quarantined_and_never_served(store: Store, data: 
     assert not stored.path.exists()
     assert len(list((data / "quarantine").iterdir())) == 1
     assert store.generation > before
-    assert store.statistics().quarantined == 1
+    assert store.counts.statistics().quarantined == 1
     assert audit(data)[-1]["event"] == "quarantined"
 
 
@@ -367,7 +367,7 @@ async def test_nothing_of_a_poisoned_version_is_served(store: Store, data: Path)
     reopened = open_store(data)
     with pytest.raises(VersionRefused, match="quarantined"):
         reopened.get_nowait(key("mod"))
-    assert reopened.unpoison(WIDGET)
+    reopened.alarms.acknowledge(reopened.alarms.all())
     put(reopened, key("mod"))
     reopened.close()
 
@@ -383,59 +383,59 @@ def test_refusal_is_recorded_and_escaped_in_the_log(store: Store, data: Path) ->
 def test_conflict_evidence_is_saved_once(store: Store, data: Path) -> None:
     stored = put(store, key("zip"))
     for _ in range(2):
-        name = store.save_conflict(
+        name = store.alarms.save_conflict(
             key("zip"), {"by": "sum.example"}, {"ours.zip": stored.path, "lookup": b"7\nrecord\n"}
         )
     assert name is not None
-    store.raise_alarm("hash:x", "conflicting hashes", name)
+    store.alarms.raise_alarm("hash:x", "conflicting hashes", name)
     assert [path.name for path in (data / "evidence").iterdir()] == [name]
     assert (data / "evidence" / name / "ours.zip").read_bytes() == content_of(key("zip"))
     facts = json.loads((data / "evidence" / name / "evidence.json").read_text())
     assert facts["by"] == "sum.example"
     assert facts["sha256"]["ours.zip"] == stored.sha256
-    (alarm,) = store.alarms()
+    (alarm,) = store.alarms.all()
     assert (alarm.evidence, alarm.acknowledged) == (name, False)
-    store.acknowledge([alarm])
-    assert store.statistics().alarms[0].acknowledged
+    store.alarms.acknowledge([alarm])
+    assert store.counts.statistics().alarms[0].acknowledged
 
 
 def test_alarm_raised_after_acknowledgment_gets_a_new_start_time(
     store: Store, data: Path, clock: ManualClock
 ) -> None:
     def since(store: Store) -> float:
-        (alarm,) = store.alarms()
+        (alarm,) = store.alarms.all()
         assert not alarm.acknowledged
         return alarm.since
 
-    store.raise_alarm("hash:x", "conflicting hashes", "folder")
+    store.alarms.raise_alarm("hash:x", "conflicting hashes", "folder")
     first_raised = since(store)
     clock.now += 5
-    store.raise_alarm("hash:x", "conflicting hashes")
+    store.alarms.raise_alarm("hash:x", "conflicting hashes")
     assert since(store) == first_raised
-    store.acknowledge(store.alarms())
+    store.alarms.acknowledge(store.alarms.all())
     clock.now += 5
-    store.raise_alarm("hash:x", "conflicting hashes")
+    store.alarms.raise_alarm("hash:x", "conflicting hashes")
     assert since(store) == first_raised + 10
     store.close()
     (data / "index.sqlite").unlink()
     reopened = open_store(data)
     assert since(reopened) == first_raised + 10
-    assert reopened.alarms()[0].evidence == "folder"
+    assert reopened.alarms.all()[0].evidence == "folder"
     reopened.close()
 
 
 def test_a_poisoned_version_is_an_alarm_until_it_is_cleared(store: Store, data: Path) -> None:
     put(store, key("zip"))
     store.poison(key("zip"), "conflicting hashes")
-    (alarm,) = store.statistics().alarms
+    (alarm,) = store.counts.statistics().alarms
     assert (alarm.poisoned, alarm.acknowledged) == (WIDGET, False)
     assert "conflicting hashes" in alarm.text
-    store.acknowledge([alarm])
+    store.alarms.acknowledge([alarm])
     put(store, key("zip"))
-    assert [alarm.acknowledged for alarm in store.alarms()] == [True]
+    assert [alarm.acknowledged for alarm in store.alarms.all()] == [True]
     assert [line["event"] for line in audit(data)][-3:] == ["absolved", "acknowledged", "entered"]
     store.poison(key("zip"), "again")
-    assert [alarm.acknowledged for alarm in store.alarms()] == [False]
+    assert [alarm.acknowledged for alarm in store.alarms.all()] == [False]
 
 
 @pytest.mark.parametrize("limits", [StoreLimits(max_quarantine_files=2), StoreLimits(max_quarantine_bytes=100)])
@@ -451,7 +451,7 @@ def test_quarantine_respects_its_limits(data: Path, limits: StoreLimits) -> None
 @pytest.mark.limits(store=StoreLimits(max_evidence_bytes=500, max_conflicts=2))
 def test_evidence_directory_respects_its_limits(store: Store, data: Path) -> None:
     """At the size limit, blobs are omitted; at the count limit, nothing is saved. Earlier evidence is kept."""
-    names = [store.save_conflict(key("zip"), {}, {"refused.zip": bytes([i]) * 500}) for i in range(3)]
+    names = [store.alarms.save_conflict(key("zip"), {}, {"refused.zip": bytes([i]) * 500}) for i in range(3)]
     assert names[2] is None
     saved = {name: {path.name for path in (data / "evidence" / name).iterdir()} for name in names if name}
     assert list(saved.values()) == [{"refused.zip", "evidence.json"}, {"evidence.json"}]
@@ -462,7 +462,7 @@ def test_evidence_directory_is_not_rescanned_for_each_conflict(store: Store, mon
     size = quarantine._size
     monkeypatch.setattr(quarantine, "_size", lambda directory: scans.append(directory) or size(directory))
     for number in range(20):
-        assert store.save_conflict(key("zip"), {}, {"refused.zip": bytes([number])}) is not None
+        assert store.alarms.save_conflict(key("zip"), {}, {"refused.zip": bytes([number])}) is not None
     assert len(scans) == 20
 
 
@@ -471,9 +471,9 @@ def test_alarms_are_read_from_the_index_once_per_change(store: Store, monkeypatc
     read = store._core.database.read
     monkeypatch.setattr(store._core.database, "read", lambda sql, *values: reads.append(sql) or read(sql, *values))
     for number in range(3):
-        store.raise_alarm(f"signed:a.example/m@v1.0.{number}", "conflicting hashes")
+        store.alarms.raise_alarm(f"signed:a.example/m@v1.0.{number}", "conflicting hashes")
         for _ in range(10):
-            assert len(store.statistics().alarms) == number + 1
+            assert len(store.counts.statistics().alarms) == number + 1
     assert sum("FROM alarms" in sql for sql in reads) == 3
 
 
@@ -497,7 +497,7 @@ def test_every_mod_and_zip_without_a_proof_is_queued_and_survives_a_restart(
     put_all(store, private)
     assert set(store.unproven_due(10)) == {WIDGET, private}
     assert store.unproven_due(1, lambda path: path != private.path) == [WIDGET]
-    assert store.unproven_by_path() == {WIDGET.path: 2, private.path: 2}
+    assert store.counts.unproven_by_path() == {WIDGET.path: 2, private.path: 2}
     store.postpone_proofs({WIDGET: 60.0})
     assert store.unproven_due(10) == [private]
     store.close()
@@ -513,13 +513,13 @@ def test_every_mod_and_zip_without_a_proof_is_queued_and_survives_a_restart(
 
 def test_contents_and_traffic_are_counted_across_restarts(store: Store, data: Path, clock: ManualClock) -> None:
     put_all(store)
-    store.count_served(SourceKind.UPSTREAM, 100)
-    store.count_upload(7)
+    store.traffic.count_served(SourceKind.UPSTREAM, 100)
+    store.traffic.count_upload(7)
     store.close()
     reopened = open_store(data, clock=clock)
-    reopened.count_served(SourceKind.UPSTREAM, 20)
-    reopened.count_served(SourceKind.UPSTREAM, 30)
-    statistics = reopened.statistics()
+    reopened.traffic.count_served(SourceKind.UPSTREAM, 20)
+    reopened.traffic.count_served(SourceKind.UPSTREAM, 30)
+    statistics = reopened.counts.statistics()
     assert (statistics.modules, statistics.files) == (1, 3)
     assert statistics.bytes == sum(len(content_of(FileKey(WIDGET, kind))) for kind in FileKind)
     assert (statistics.traffic["upstream"].files, statistics.traffic["upstream"].bytes) == (3, 150)
@@ -529,13 +529,13 @@ def test_contents_and_traffic_are_counted_across_restarts(store: Store, data: Pa
 
 
 def test_counters_reach_the_disk_within_seconds(store: Store, data: Path, clock: ManualClock) -> None:
-    store.count_served(SourceKind.PEER, 10)
+    store.traffic.count_served(SourceKind.PEER, 10)
     clock.now += 6
-    store.count_served(SourceKind.PEER, 10)
+    store.traffic.count_served(SourceKind.PEER, 10)
     store._core.database.close()  # Simulate kill -9: nothing more is written.
     store._lock.release()
     reopened = open_store(data, clock=clock)
-    assert reopened.statistics().traffic["peer"].files == 2
+    assert reopened.counts.statistics().traffic["peer"].files == 2
     reopened.close()
 
 
@@ -550,29 +550,29 @@ def test_request_times_are_flushed_in_bounded_batches(
         assert store.get_nowait(key(kind)) is not None
     clock.now += 6
     for _ in range(3):
-        store.count_served(SourceKind.STORE, 1)
+        store.traffic.count_served(SourceKind.STORE, 1)
     assert written == [2, 1]
 
 
 def test_files_are_recounted_only_after_a_change(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     put(store, key("mod"))
-    store.refresh_counts()
-    assert store.unproven_by_path() == {WIDGET.path: 1}
+    store.counts.refresh()
+    assert store.counts.unproven_by_path() == {WIDGET.path: 1}
     with monkeypatch.context() as patched:
         for name in ("totals", "unproven_by_path"):
             patched.setattr(store._core.rows, name, None)
-        store.refresh_counts()
-        assert store.statistics().files == 1
-        assert store.unproven_by_path() == {WIDGET.path: 1}
+        store.counts.refresh()
+        assert store.counts.statistics().files == 1
+        assert store.counts.unproven_by_path() == {WIDGET.path: 1}
     put(store, key("zip"))
-    store.refresh_counts()
-    assert store.statistics().files == 2
-    assert store.unproven_by_path() == {WIDGET.path: 2}
+    store.counts.refresh()
+    assert store.counts.statistics().files == 2
+    assert store.counts.unproven_by_path() == {WIDGET.path: 2}
 
 
 def test_precomputed_counts_are_used_once_then_refreshed(store: Store) -> None:
     put(store, key("mod"))
-    store.refresh_counts()
+    store.counts.refresh()
     put(store, key("zip"))
-    assert store.statistics().files == 1
-    assert store.statistics().files == 2
+    assert store.counts.statistics().files == 1
+    assert store.counts.statistics().files == 2

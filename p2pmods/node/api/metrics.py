@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from p2pmods.proxy.fetch.recent_failures import RecentFailures
     from p2pmods.sources.sumdb_client.interface import SumdbStatistics
     from p2pmods.sources.upstream.goproxy_list import UpstreamStatistics
-    from p2pmods.store.store import StoreStatistics
+    from p2pmods.store.counts import StoreStatistics
 
 _FAILURE_REASONS: Final = {401: "refused", 403: "refused", 451: "refused", 429: "rate_limited"}
 
@@ -93,7 +93,7 @@ class Metrics:
         """Yield the metric families. prometheus_client calls this."""
         from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-        store, upstream, sumdb = self.commands.store.statistics(), self.upstream(), self.sumdb()
+        store, upstream, sumdb = self.commands.store.counts.statistics(), self.upstream(), self.sumdb()
         servers = [server.statistics() for server, _ in self.servers.values()]
         unproven = self.commands.unproven()
         gauges = {
@@ -104,7 +104,10 @@ class Metrics:
                 "Cached files of public modules that are not verified yet (-1 until counted)",
                 -1 if unproven is None else unproven,
             ),
-            "alarms": ("Alarms that have not been cleared", sum(not alarm.acknowledged for alarm in store.alarms)),
+            "alarms": (
+                "Alarms that have not been cleared",
+                sum(not alarm.acknowledged for alarm in store.alarms),
+            ),
             "store_writable": (
                 "1 when new files are cached, 0 when the disk is full, nearly full or failing",
                 int(store.disk_error is None),

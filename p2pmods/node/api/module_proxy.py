@@ -110,7 +110,7 @@ class ModuleProxyApi:
         if session is not None and not session.accept(cached.result):
             return None
         credited = self._record_use(cached.result, access)
-        self._store.count_served(credited.source, credited.size)
+        self._store.traffic.count_served(credited.source, credited.size)
         self._audit(cached.result, access)
         return unshared_bytes(cached.data) if access.is_remote and access.token_name else cached.data
 
@@ -292,7 +292,7 @@ class ModuleProxyApi:
         has_checksum = result.key.kind is not FileKind.INFO
         if has_checksum and not result.proven and self._may_be_verified(result.key.module.path):
             self._unproven_deliveries.record(result.key, session.origin or client if session else client)
-        self._store.count_served(credited.source, credited.size)
+        self._store.traffic.count_served(credited.source, credited.size)
         self._audit(result, access)
         if not cached_only:
             self._check_tag(result, access)

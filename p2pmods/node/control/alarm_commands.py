@@ -30,13 +30,13 @@ class NoSuchAlarm(UserError):
 
 def list_alarms(store: Store, *, frozen: str | None = None) -> AlarmsReport:
     """Return `alarms --json`: the alarms that have not been cleared, oldest first. Blocks to read their evidence."""
-    context = AlarmContext(store, store.alarms(), frozen)
+    context = AlarmContext(store, store.alarms.all(), frozen)
     return {"alarms": [_report(alarm, context) for alarm in context.alarms if not alarm.acknowledged]}
 
 
 def show_alarm(store: Store, name: str, *, frozen: str | None = None) -> AlarmReport:
     """Return `alarms show --json` for an alarm, even a cleared one. Raises NoSuchAlarm."""
-    context = AlarmContext(store, store.alarms(), frozen)
+    context = AlarmContext(store, store.alarms.all(), frozen)
     return _report(_find(_with_short_ids(context.alarms), name), context)
 
 
@@ -45,12 +45,12 @@ def clear_alarms(store: Store, names: Iterable[str], *, frozen: str | None = Non
 
     Alarms that cannot be cleared are listed under `frozen`. Raises NoSuchAlarm, in which case none is cleared.
     """
-    context = AlarmContext(store, store.alarms(), frozen)
+    context = AlarmContext(store, store.alarms.all(), frozen)
     alarms = _with_short_ids(context.alarms)
     named = {(alarm := _find(alarms, name)).id: alarm for name in names}.values()
     unclearable = {alarm.id for alarm in named if alarm_kind(alarm.id).must_stay_active(alarm, context)}
     cleared = [alarm for alarm in named if not alarm.acknowledged and alarm.id not in unclearable]
-    store.acknowledge(cleared)
+    store.alarms.acknowledge(cleared)
     return {
         "cleared": [alarm_json(alarm) for alarm in cleared],
         "cleared_before": [

@@ -128,7 +128,7 @@ class FileCommands:
             key = parse_file_key(item)
             stored = None if key is None else final_file_nowait(self.store, key)
             if stored is not None and not self.needs_block_check(stored.key) and accept(_fetch_result(stored)):
-                self.store.count_served(SourceKind.STORE, stored.size)
+                self.store.traffic.count_served(SourceKind.STORE, stored.size)
                 cached.append(stored)
             else:
                 remaining.append((item, key))

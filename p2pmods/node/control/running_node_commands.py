@@ -69,7 +69,9 @@ class NodeCommands(StoreCommands):
             "peers": self.mesh_commands.peers_in_all_swarms(),
             "given": self.mesh_commands.upload_totals(),
             "hints": current_node_selector(),
-            "traffic": {name: traffic_report(traffic) for name, traffic in self.store.traffic_since_start().items()},
+            "traffic": {
+                name: traffic_report(traffic) for name, traffic in self.store.counts.traffic_since_start().items()
+            },
             "deltas": traffic_report(self.store.savings.deltas(since_start=True)),
             "upstream": {
                 "state": upstream.state,

@@ -76,12 +76,12 @@ class StoreCommands:
         self._counted = await trio.to_thread.run_sync(self._count)
 
     def _count(self) -> tuple[int | None]:
-        self.store.refresh_counts()
+        self.store.counts.refresh()
         with suppress(StoreError):
             self.project_summary = self.projects.summary()
         with suppress(StoreError):
             if self.is_scanned():
-                paths = Counter(path for path, _ in self.store.unproven_zips())
+                paths = Counter(path for path, _ in self.store.counts.unproven_zips())
                 self._private = sum(count for path, count in paths.items() if self.is_unverifiable(path))
         return (self._count_unproven(),)
 
@@ -91,8 +91,11 @@ class StoreCommands:
 
     def store_status(self, disk_limit: int | None) -> StatusReport:
         """Return the status as far as the store alone can tell it. `disk_limit` is in bytes."""
-        statistics, usage = self.store.statistics(), self._in_module_cache()  # These also refresh the zip counts.
-        report = status_report(statistics, self.unproven(), disk_limit, usage, self.store.zip_counts())
+        statistics, usage = (
+            self.store.counts.statistics(),
+            self._in_module_cache(),
+        )  # These also refresh the zip counts.
+        report = status_report(statistics, self.unproven(), disk_limit, usage, self.store.counts.zip_counts())
         report["held"]["private"] = self._private
         if self.project_summary is not None:
             report["projects"] = self.project_summary
@@ -118,7 +121,7 @@ class StoreCommands:
         if not self.is_scanned():
             return None
         try:
-            counts = self.store.unproven_by_path()
+            counts = self.store.counts.unproven_by_path()
             return sum(
                 count
                 for path, count in counts.items()

@@ -31,9 +31,10 @@ if TYPE_CHECKING:
     )
     from p2pmods.base.reports.status import BenefitReport, SavedReport, StatusReport, UsageReport
     from p2pmods.config.privacy import Privacy
+    from p2pmods.store.counts import StoreStatistics
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.savings import PeriodSavings
-    from p2pmods.store.store import Store, StoreStatistics
+    from p2pmods.store.store import Store
     from p2pmods.store.types import Alarm, StoredFile, Usage
 
 MAX_LISTED: Final = 100  # entries in one list
@@ -131,7 +132,7 @@ def why_report(
     marks: list[MarkReport] = [
         {"state": m.state.value, "name": m.kind, "reason": m.reason, "at": m.at} for m in store.marks(module)
     ]
-    open_alarms = [alarm for alarm in store.alarms() if not alarm.acknowledged]
+    open_alarms = [alarm for alarm in store.alarms.all() if not alarm.acknowledged]
     related = [a for a in open_alarms if alarm_kind(a.id).concerns_module(alarm_subject(a.id), module)]
     alarms = list(map(alarm_json, related))
     given: list[UploadReport] = [{"to": node, "at": at} for node, at in store.audit.receivers(module).items()]

@@ -127,7 +127,7 @@ class ForkedDatabaseAlarm(AlarmKind):
             side = name.removesuffix(".note").rpartition("-")[2]
             if name.endswith(".note") and side in trees:
                 try:
-                    tree = parse_tree(context.store.read_evidence(name) or b"")
+                    tree = parse_tree(context.store.alarms.read_evidence(name) or b"")
                 except MalformedData:
                     continue
                 trees[side] = {"tree": tree.size, "root": base64.b64encode(tree.root).decode()}
@@ -178,7 +178,7 @@ class BuildConflictAlarm(AlarmKind):
 
     def facts(self, alarm: Alarm, context: AlarmContext) -> AlarmFacts | None:
         try:
-            saved = json.loads(context.store.read_evidence(f"{alarm.evidence}/evidence.json") or b"")
+            saved = json.loads(context.store.alarms.read_evidence(f"{alarm.evidence}/evidence.json") or b"")
             results: list[BuildResult] = [
                 {"sha256": str(result["sha256"]), "by": str(result["by"])} for result in saved["results"]
             ]
@@ -261,7 +261,7 @@ def describe_withdrawal(state: MarkState, module: str, projects: Sequence[str]) 
 def read_withdrawal(store: Store, evidence: str | None) -> AlarmFacts | None:
     """Return the facts of an alarm about a withdrawn version, or None if its evidence cannot be read."""
     try:
-        saved = json.loads(store.read_evidence(f"{evidence}/{WITHDRAWAL_FILE}") or b"")
+        saved = json.loads(store.alarms.read_evidence(f"{evidence}/{WITHDRAWAL_FILE}") or b"")
         projects = list(map(str, saved["projects"]))
         return {
             "module": str(saved["module"]),
@@ -296,7 +296,7 @@ def read_conflicting_hashes(store: Store, evidence: str | None) -> dict[str, lis
     Returns an empty dict if the evidence cannot be read.
     """
     try:
-        saved = json.loads(store.read_evidence(f"{evidence}/evidence.json") or b"")
+        saved = json.loads(store.alarms.read_evidence(f"{evidence}/evidence.json") or b"")
         return {str(entry["h1"]): list(map(str, entry["by"])) for entry in saved["signed"]}
     except (ValueError, KeyError, TypeError, RecursionError):
         return {}
@@ -304,7 +304,7 @@ def read_conflicting_hashes(store: Store, evidence: str | None) -> dict[str, lis
 
 def _read_mismatch(store: Store, evidence: str | None) -> AlarmFacts | None:
     try:
-        saved = json.loads(store.read_evidence(f"{evidence}/evidence.json") or b"")
+        saved = json.loads(store.alarms.read_evidence(f"{evidence}/evidence.json") or b"")
         proof, source = saved["by"], saved["source"]
         return {
             "file": str(saved["file"]),

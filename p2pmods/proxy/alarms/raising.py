@@ -119,7 +119,7 @@ class Alarms:
         blobs: Mapping[str, bytes | Path] = {} if blob is None else {f"refused.{mismatch.key.kind.value}": blob}
         evidence = None
         try:
-            evidence = self._store.save_conflict(mismatch.key, facts, blobs)
+            evidence = self._store.alarms.save_conflict(mismatch.key, facts, blobs)
         except StoreError as error:
             log.warning("failed to save the evidence of an alarm", file=str(mismatch.key), error=str(error))
         self._raise(f"hash:{mismatch.key}:{mismatch.got}", text, evidence)
@@ -158,14 +158,14 @@ class Alarms:
         module, contents, evidence = key.module, dict(hashes), None
         alarm_id = f"signed:{module}"
         try:
-            existing = next((alarm for alarm in self._store.alarms() if alarm.id == alarm_id), None)
+            existing = next((alarm for alarm in self._store.alarms.all() if alarm.id == alarm_id), None)
             if existing is not None:
                 before = read_conflicting_hashes(self._store, existing.evidence)
                 if not before or contents.keys() <= before.keys() or len(before) >= MAX_CONFLICTING_HASHES:
                     return False
                 contents = before | contents
             facts = {"signed": [{"h1": h1, "by": nodes} for h1, nodes in contents.items()]}
-            evidence = self._store.save_conflict(key, facts, dict(notes))
+            evidence = self._store.alarms.save_conflict(key, facts, dict(notes))
         except StoreError as error:
             log.warning("failed to save the evidence of an alarm", module=str(module), error=str(error))
         log.error("conflicting contents for a private module version", module=str(module), contents=len(contents))
@@ -189,7 +189,7 @@ class Alarms:
         # The evidence file "words" holds the two signed attestations.
         blobs = {"words": encode(conflict), **{f"{name.hex()}.a": content for name, content in files.items()}}
         try:
-            evidence = self._store.save_conflict(compiled.package, facts, blobs)
+            evidence = self._store.alarms.save_conflict(compiled.package, facts, blobs)
         except StoreError as error:
             log.warning("failed to save the evidence of an alarm", package=compiled.package, error=str(error))
         log.error(
@@ -210,12 +210,12 @@ class Alarms:
         facts: dict[str, Any] = {"module": module, "reason": mark.reason, "projects": projects}
         with self._withdrawal_lock:
             try:
-                existing = next((alarm for alarm in self._store.alarms() if alarm.id == alarm_id), None)
+                existing = next((alarm for alarm in self._store.alarms.all() if alarm.id == alarm_id), None)
                 before = None if existing is None else read_withdrawal(self._store, existing.evidence)
                 if before is not None and before["at"] == mark.at and set(projects) <= set(before["projects"]):
                     return
                 blobs = {WITHDRAWAL_FILE: json.dumps({**facts, "at": mark.at}, indent=1).encode()}
-                evidence = self._store.save_conflict(module, {}, blobs)
+                evidence = self._store.alarms.save_conflict(module, {}, blobs)
             except StoreError as error:
                 log.warning("failed to save the evidence of an alarm", module=module, error=str(error))
             log.error("the upstream has blocked a version; it is no longer served", state=mark.state.value, **facts)
@@ -224,17 +224,17 @@ class Alarms:
     def reinstated(self, mark: Mark) -> None:
         """Clear the alarm for a version that the upstream serves again. Raises StoreError."""
         log.info("the upstream has unblocked a version; it is served again", module=str(mark.module))
-        alarms = self._store.alarms()
-        self._store.acknowledge(
+        alarms = self._store.alarms.all()
+        self._store.alarms.acknowledge(
             [alarm for alarm in alarms if alarm.id == mark_alarm_id(mark) and not alarm.acknowledged]
         )
 
     def active(self) -> set[str]:
         """Return the IDs of the alarms that have not been cleared. Raises StoreError."""
-        return {alarm.id for alarm in self._store.alarms() if not alarm.acknowledged}
+        return {alarm.id for alarm in self._store.alarms.all() if not alarm.acknowledged}
 
     def _raise(self, alarm_id: str, text: str, evidence: str | None) -> None:
         try:
-            self._store.raise_alarm(alarm_id, text, evidence)
+            self._store.alarms.raise_alarm(alarm_id, text, evidence)
         except StoreError as error:
             log.warning("failed to record an alarm", error=str(error))

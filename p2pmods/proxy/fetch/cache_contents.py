@@ -164,7 +164,7 @@ class LocalFiles:
 
     def in_module_cache(self) -> Usage:
         """Return the amount that is in Go's module cache but not in the store. Raises StoreError."""
-        return Usage() if self.module_cache is None else self._store.module_cache_usage()
+        return Usage() if self.module_cache is None else self._store.counts.module_cache_usage()
 
     def has_mod_or_zip(self, module: ModuleVersion, h1: str | None = None) -> bool:
         """Return whether the `.mod` file or the zip is cached, in which case an `.info` file can be synthesized."""

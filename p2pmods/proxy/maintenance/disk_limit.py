@@ -61,14 +61,14 @@ def limit_in_bytes(limit: DiskLimit, data: Path) -> int | None:
 
 def evictable_zips(store: Store) -> list[StoredZip]:
     """Return the zips in the store, except published ones and hard links, which would free nothing. Blocks."""
-    store.flush()
+    store.traffic.flush()
     page, after = store.zips_page(None)
     found = page
     while after is not None:
         stop_if_cancelled()
         page, after = store.zips_page(after)
         found += page
-    linked = store.find_linked_zips()
+    linked = store.counts.find_linked_zips()
     return [entry for entry in found if entry.key not in linked]
 
 
@@ -115,7 +115,7 @@ class DiskLimiter:
         """Return why the store has no room for `extra_bytes` that no local client requested, or None if it has."""
         if (shortage := self._store.low_space_message()) is not None:
             return shortage
-        statistics = self._store.statistics()
+        statistics = self._store.counts.statistics()
         limit, used_bytes = self._limit(), statistics.bytes - statistics.linked_bytes
         if limit is None or not (
             used_bytes + extra_bytes >= limit or (self.is_stuck and is_above_high_water(used_bytes, limit))
@@ -152,7 +152,7 @@ class DiskLimiter:
 
     def _peer_only_bytes(self) -> int:
         """Return the size of the zips that only peers have requested, forgetting all others. Blocks briefly."""
-        self._store.flush()
+        self._store.traffic.flush()
         for key, found in list(self._peer_only_zips.items()):
             if self._store.evictable_zip(key) != found:
                 del self._peer_only_zips[key]
@@ -235,12 +235,12 @@ class DiskLimiter:
 
     async def _used_bytes(self, limit: int | None) -> int:
         """Return the size of the store. Hard links are left out only if it matters, because finding them is slow."""
-        used_bytes = (await trio.to_thread.run_sync(self._store.statistics)).bytes
+        used_bytes = (await trio.to_thread.run_sync(self._store.counts.statistics)).bytes
         if limit is not None and is_above_high_water(used_bytes, limit):
-            await trio.to_thread.run_sync(self._store.find_linked_zips)
-            used_bytes -= self._store.linked_bytes
+            await trio.to_thread.run_sync(self._store.counts.find_linked_zips)
+            used_bytes -= self._store.counts.linked_bytes
         if self._peer_only_zips:
-            await trio.to_thread.run_sync(self._store.flush)
+            await trio.to_thread.run_sync(self._store.traffic.flush)
             used_bytes -= self._peer_only_bytes()
         return used_bytes
 

@@ -74,13 +74,13 @@ class Maintenance:
         scan_at = math.inf
         while True:
             await trio.sleep_until(next_tick(self._store.limits.flush_interval))
-            if trio.current_time() >= scan_at and self._build_ended and not self._store.has_unsaved_counts:
+            if trio.current_time() >= scan_at and self._build_ended and not self._store.traffic.has_unsaved_counts:
                 scan_at = math.inf
                 self._build_ended.unpark_all()
-            if self._store.has_unsaved_counts:
+            if self._store.traffic.has_unsaved_counts:
                 scan_at = trio.current_time() + self._limits.scan_delay
                 with suppress(StoreError):  # The disk check reports it, and the next round retries.
-                    await trio.to_thread.run_sync(self._store.flush)
+                    await trio.to_thread.run_sync(self._store.traffic.flush)
 
     async def _forget_module_cache(self) -> None:
         """Stop serving files that only Go's module cache has. An earlier run may have had that source enabled."""
@@ -135,7 +135,9 @@ class Maintenance:
         """Like `Store.check_disk`, but write no test file unless there is a sign of a problem. Blocks briefly."""
         layout = Layout(self._store.data)
         is_writable = all(os.access(directory, os.W_OK) for directory in (layout.data, layout.tmp, layout.modules))
-        return None if is_writable and self._store.statistics().disk_error is None else self._store.check_disk()
+        return (
+            None if is_writable and self._store.counts.statistics().disk_error is None else self._store.check_disk()
+        )
 
     async def _scrub(self) -> None:
         await trio.sleep(self._limits.first_scrub_delay)

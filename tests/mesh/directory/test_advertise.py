@@ -93,7 +93,7 @@ async def test_evicted_zip_is_advertised_again_once_refetched(pair: HostilePair)
     await download(pair, other)
     await wait_advertised(pair, keys(module) | keys(other))
     store = pair.ann.node.store
-    store.flush()
+    store.traffic.flush()
     [found] = [candidate for candidate in store.zips_page(None)[0] if candidate.key.module == module]
     assert await trio.to_thread.run_sync(store.evict, found, "a test") > 0
     await wait_advertised(pair, keys(module, FileKind.MOD) | keys(other))

@@ -291,7 +291,7 @@ async def test_untrusted_names_and_errors_are_rendered_as_text(
     async with world.node(**world.meshed()) as node:
         source = Source(SourceKind.UPSTREAM, HOSTILE, 1.0)
         node.node.store.refuse(FileKey(WIDGET, FileKind.ZIP), source, HOSTILE)
-        node.node.store.raise_alarm(f"other:{HOSTILE}", HOSTILE)
+        node.node.store.alarms.raise_alarm(f"other:{HOSTILE}", HOSTILE)
         for directory in (project, project / "broken"):
             await node.control("POST", "sessions", {"go_sum": hashes, "project": str(directory)})
         await open_page(page, node)

@@ -58,7 +58,7 @@ async def test_a_version_that_never_existed_raises_no_alarm(world, tmp_path, has
         world.upstream.clear_faults()
         world.publish()
         assert [(await node.file(WIDGET, "zip")).status_code for _ in range(2)] == [200, 200]
-        assert not node.node.store.alarms()
+        assert not node.node.store.alarms.all()
 
 
 @pytest.mark.usefixtures("no_prefetch")

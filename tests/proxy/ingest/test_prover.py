@@ -109,7 +109,7 @@ async def test_zip_that_mismatches_the_checksum_database_is_never_served(world: 
         assert why["refused"]
         assert why["alarms"] == (await node.status())["alarms"]
         longer = ModuleVersion(f"my.{WIDGET.path}", WIDGET.version)  # Its name ends with the other module's name.
-        node.node.store.raise_alarm(f"hash:{longer}.zip:h1:x", "bytes of another module")
+        node.node.store.alarms.raise_alarm(f"hash:{longer}.zip:h1:x", "bytes of another module")
         assert (await node.why(WIDGET))["alarms"] == why["alarms"]
     evidence = tmp_path / "node" / "evidence" / alarms[0]["evidence"]
     assert (evidence / "refused.zip").read_bytes() == EVIL

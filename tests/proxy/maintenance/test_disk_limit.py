@@ -21,9 +21,9 @@ from p2pmods.proxy.fetch.cache_contents import LocalFiles
 from p2pmods.proxy.maintenance import disk_limit as disk_limiter
 from p2pmods.proxy.maintenance.disk_limit import DiskLimiter, limit_in_bytes
 from p2pmods.proxy.maintenance.limits import MaintenanceLimits
+from p2pmods.store.counts import StoreCounts
 from p2pmods.store.eviction_and_withdrawal import TEAM_WATER, Demand
 from p2pmods.store.limits import StoreLimits
-from p2pmods.store.store import Store
 from tests.mesh.samples import captured_log
 from tests.polling import wait_until
 from tests.store.opening import open_store
@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from pathlib import Path
 
+    from p2pmods.store.store import Store
     from p2pmods.store.types import StoredZip
     from tests.world import Client, World
 
@@ -86,7 +87,7 @@ class LimitedStore:
 
     @property
     def used_bytes(self) -> int:
-        return self.store.statistics().bytes
+        return self.store.counts.statistics().bytes
 
     @property
     def zips(self) -> list[int]:
@@ -297,7 +298,7 @@ def test_copies_are_refused_when_they_do_not_fit_or_nothing_can_be_evicted(limit
 
 def test_zip_evicted_after_being_listed_is_not_reported_as_damaged(limited: LimitedStore) -> None:
     listed = list(limited.store.pages())
-    limited.store.flush()
+    limited.store.traffic.flush()
     gone = limited.store.zips_page(None)[0][0]
     assert limited.store.evict(gone, "") > 0
     limited.store.indexed_copies(zip_of(MODULES[1]))[0].path.unlink()
@@ -456,7 +457,7 @@ async def test_zip_evicted_just_before_it_is_served_is_fetched_again(
         def evict_then_fail(stored: object) -> int:
             monkeypatch.setattr(store, "open_file", open_file)
             page, _ = store.zips_page(None)
-            store._requested.clear()
+            store.traffic.requested.clear()
             store.evict(page[0], "at the worst moment")
             raise StoreChanged("gone")
 
@@ -473,7 +474,7 @@ async def test_peer_only_zips_do_not_displace_zips_that_builds_use(limited: Limi
     last = zip_of(MODULES[4])
     # Over the limit only if that zip counts.
     limited.limit = int((limited.used_bytes - limited.store.indexed_copies(last)[0].size / 2) / 0.8)
-    limited.store.flush()
+    limited.store.traffic.flush()
     limited.disk_limiter.mark_peer_only(last)
     await limited.disk_limiter.check()
     assert limited.zips == [0, 1, 2, 3, 4]
@@ -487,7 +488,7 @@ async def test_peer_only_zips_do_not_displace_zips_that_builds_use(limited: Limi
 async def test_peer_only_zips_are_evicted_on_shutdown_unless_a_build_requested_them(limited: LimitedStore) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(limited.disk_limiter.run)
-        limited.store.flush()
+        limited.store.traffic.flush()
         for number in (1, 3):
             limited.disk_limiter.mark_peer_only(zip_of(MODULES[number]))
         limited.now += 1
@@ -537,7 +538,7 @@ async def test_zips_that_no_project_needs_leave_first_even_if_they_are_last_copi
 
 
 async def test_hard_link_is_not_evicted(limited: LimitedStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Store, "find_linked_zips", lambda _store: {zip_of(MODULES[0])})
+    monkeypatch.setattr(StoreCounts, "find_linked_zips", lambda _store: {zip_of(MODULES[0])})
     limited.limit_to_evict(2)
     await limited.disk_limiter.check()
     assert limited.zips == [0, 3, 4]

@@ -12,6 +12,7 @@ import trio
 from p2pmods.go.gomod.module import FileKey, ModuleVersion
 from p2pmods.proxy.maintenance import tasks
 from p2pmods.proxy.maintenance.limits import MaintenanceLimits
+from p2pmods.store.counts import StoreCounts
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.module_cache import ModuleCache
 from p2pmods.store.module_cache import ModuleCacheScanner as Scanner
@@ -120,7 +121,7 @@ async def test_idle_tasks_neither_write_nor_scan_and_still_notice_changes(
         method = getattr(owner, name)
         monkeypatch.setattr(owner, name, lambda *arguments: (calls.update([name]), method(*arguments))[1])
 
-    for owner, name in (Scanner, "scan"), (Scanner, "is_current"), (Store, "check_disk"), (Store, "statistics"):
+    for owner, name in (Scanner, "scan"), (Scanner, "is_current"), (Store, "check_disk"), (StoreCounts, "statistics"):
         count(owner, name)
     idle: Any = SimpleNamespace(run=trio.sleep_forever, wake=lambda: None)
     limits = MaintenanceLimits(scan_interval=0.01, check_interval=0.01)
@@ -148,7 +149,7 @@ async def test_module_cache_is_indexed_soon_after_a_build(tmp_path: Path) -> Non
         await wait_until(lambda: maintenance.is_scanned)
         add_file(cache, key("zip"))
         for _ in range(2):  # The first may be saved at once.
-            store.count_served(SourceKind.UPSTREAM, 1)
+            store.traffic.count_served(SourceKind.UPSTREAM, 1)
         await wait_until(lambda: store.indexed_copies(key("zip")))
         nursery.cancel_scope.cancel()
     store.close()

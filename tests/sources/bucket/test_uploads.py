@@ -139,7 +139,7 @@ async def test_unverified_private_and_removed_versions_are_not_uploaded(world, l
     world.publish(), world.publish(GADGET)
     async with world.node("seed") as seed:
         await download(seed, secret, unverified, GADGET, WIDGET)
-        await wait_until(lambda: seed.node.store.unproven_zips() == {(unverified.path, unverified.version)})
+        await wait_until(lambda: seed.node.store.counts.unproven_zips() == {(unverified.path, unverified.version)})
         await seed.control("POST", "rm", {"modules": [str(GADGET)]})
     async with writer(world, local.as_uri(), private="corp.example") as seed:
         await wait_uploaded(seed, WIDGET)

@@ -259,7 +259,7 @@ def test_read_only_store_serves_files_and_recovers_when_writable(as_ordinary_use
     os.close(descriptor)
     with pytest.raises(StoreError, match="permission denied"):
         put(store, key("info"))
-    assert "permission denied" in (store.statistics().disk_error or "")
+    assert "permission denied" in (store.counts.statistics().disk_error or "")
     with pytest.raises(StoreError, match="is in use by"):
         open_store(data)
     make_writable(data)
@@ -305,7 +305,7 @@ def test_a_store_that_becomes_read_only_still_serves(as_ordinary_user: Path) -> 
         with pytest.raises(StoreError, match="permission denied"):
             store.commit(verified(key("zip"), content_of(key("zip"))), temp)
         assert temp.pread(0, 1 << 20) == content_of(key("zip"))  # A verified file can still be served.
-    assert "permission denied" in str(store.statistics().disk_error)
+    assert "permission denied" in str(store.counts.statistics().disk_error)
     store.close()
 
 
@@ -321,7 +321,7 @@ async def test_store_deleted_while_open_serves_nothing_and_reports_an_error(data
         with pytest.raises(StoreError, match="cannot"):
             store.commit(verified(key("zip"), content_of(key("zip"))), temp)
         assert temp.pread(0, 1 << 20) == content_of(key("zip"))
-    assert store.statistics().disk_error is not None
+    assert store.counts.statistics().disk_error is not None
     store.close()
 
 

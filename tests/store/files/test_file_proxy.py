@@ -80,7 +80,7 @@ def test_missing_info_is_synthesized_for_file_readers_only(store: Store, module:
     assert store.get_nowait(key("info", module)) is None
     assert store.indexed_copies(key("info", module)) == []
     assert not store.versions(module.path)[0].info
-    assert store.statistics().files == 2
+    assert store.counts.statistics().files == 2
 
 
 def test_real_info_replaces_a_synthesized_one(store: Store, data: Path) -> None:

@@ -14,7 +14,7 @@ def test_daily_count_survives_a_restart_and_resets_at_midnight(data, monkeypatch
     for day in (0, 20260101, 20260101, 20260102):  # Earlier releases wrote all counts under day 0.
         monkeypatch.setattr(counters, "_day", lambda day=day: day)
         with closing(open_store(data)) as store:
-            store.count_served(SourceKind.PEER, 10)
-            statistics = store.statistics()
+            store.traffic.count_served(SourceKind.PEER, 10)
+            statistics = store.counts.statistics()
             seen.append((statistics.traffic_today["peer"].bytes, statistics.traffic["peer"].bytes))
     assert seen == [(10, 10), (10, 20), (20, 30), (10, 40)]

@@ -45,9 +45,9 @@ def fill(store: Store) -> None:
     store.remove(REMOVED)
     store.poison(key("zip", POISONED), "conflicting hashes")
     store.refuse(key("zip"), PEER, "no zip")
-    store.raise_alarm("a", "look at this", "folder")
-    store.raise_alarm("b", "and this")
-    store.acknowledge([alarm for alarm in store.alarms() if alarm.id == "b"])
+    store.alarms.raise_alarm("a", "look at this", "folder")
+    store.alarms.raise_alarm("b", "and this")
+    store.alarms.acknowledge([alarm for alarm in store.alarms.all() if alarm.id == "b"])
 
 
 def delete_index(data: Path) -> None:
@@ -88,7 +88,7 @@ async def test_files_evidence_marks_and_alarms_survive_the_loss_of_the_index(
         reopened.get_nowait(key("mod", REMOVED))
     with pytest.raises(VersionRefused, match="conflicting hashes"):
         reopened.get_nowait(key("mod", POISONED))
-    assert [(alarm.id, alarm.evidence, alarm.acknowledged) for alarm in reopened.alarms()] == [
+    assert [(alarm.id, alarm.evidence, alarm.acknowledged) for alarm in reopened.alarms.all()] == [
         (f"poisoned:{POISONED}", None, False),
         ("a", "folder", False),
         ("b", None, True),
@@ -206,7 +206,7 @@ async def assert_store_is_consistent(store: Store) -> None:
     assert store.upstream_lists.highest(WIDGET.path) is None
     assert store.side_tables.refusals(WIDGET) is not None
     assert store.unproven_due(100, lambda path: path == UNPROVEN.path) == [UNPROVEN]
-    assert store.statistics().disk_error is None
+    assert store.counts.statistics().disk_error is None
 
 
 def copy(source: Path, target: Path) -> None:
@@ -334,7 +334,7 @@ def test_index_can_be_rebuilt_from_a_rotated_log(store: Store, data: Path) -> No
             stored_file,
             marks,
             refusals,
-            [(alarm.id, alarm.text, alarm.acknowledged) for alarm in store.alarms()],
+            [(alarm.id, alarm.text, alarm.acknowledged) for alarm in store.alarms.all()],
         ]
 
     expected = snapshot(store)

@@ -172,7 +172,7 @@ def status_report_for(data: Path) -> StatusReport:
             report["refused_in_use"] = refused
         return report
     from p2pmods.node.control.store_reports import status_report
-    from p2pmods.store.store import StoreStatistics
+    from p2pmods.store.counts import StoreStatistics
 
     return status_report(StoreStatistics(), None, None)
 

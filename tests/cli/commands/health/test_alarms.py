@@ -14,7 +14,7 @@ from p2pmods.base.errors import StoreError
 from p2pmods.cli.client.control_api import NodeRefused
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.proxy.alarms.raising import Alarms, ChecksumMismatch, UnprovenDeliveries
-from p2pmods.store.store import Store
+from p2pmods.store.alarms import AlarmRecords
 from p2pmods.store.trust.evidence import Source, SourceKind, SumdbProof
 from p2pmods.store.types import Alarm
 from tests.cli.reports import is_one_error, row, squeezed
@@ -24,6 +24,8 @@ from tests.store.opening import open_store
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
+
+    from p2pmods.store.store import Store
 
 WIDGET = ModuleVersion("example.org/acme/widget", "v1.0.0")
 OTHER = ModuleVersion("example.org/acme/other", "v2.0.0+incompatible")
@@ -109,7 +111,9 @@ def test_show_prints_hashes_record_source_clients_and_evidence(data: Path) -> No
 @pytest.mark.slow
 def test_control_characters_in_untrusted_text_are_escaped(data: Path) -> None:
     change_store(
-        data, tampered(WIDGET, f"https://{HOSTILE}", HOSTILE), lambda store: store.raise_alarm(HOSTILE, HOSTILE)
+        data,
+        tampered(WIDGET, f"https://{HOSTILE}", HOSTILE),
+        lambda store: store.alarms.raise_alarm(HOSTILE, HOSTILE),
     )
     result = [alarms(), alarms("--json"), alarms("show", HOSTILE), alarms("show", f"x{HOSTILE}"), alarms(HOSTILE)]
     result += [alarms("show", alarm["short"]) for alarm in listed()]
@@ -138,7 +142,7 @@ def test_alarm_is_raised_even_if_the_evidence_cannot_be_saved(data: Path, monkey
     def full(*_: object) -> None:
         raise StoreError("the disk is full")
 
-    monkeypatch.setattr(Store, "save_conflict", full)
+    monkeypatch.setattr(AlarmRecords, "save_conflict", full)
     change_store(data, tampered(WIDGET))
     [alarm] = listed()
     output = alarms("show", alarm["short"]).out
@@ -181,7 +185,11 @@ def colliding_ids() -> tuple[str, str, str]:
 @pytest.mark.slow
 def test_an_unknown_or_ambiguous_id_clears_nothing(data: Path) -> None:
     start, first, other = colliding_ids()
-    change_store(data, lambda store: store.raise_alarm(first, "look"), lambda store: store.raise_alarm(other, "look"))
+    change_store(
+        data,
+        lambda store: store.alarms.raise_alarm(first, "look"),
+        lambda store: store.alarms.raise_alarm(other, "look"),
+    )
     good = listed()[0]["short"]
     for bad, output in (
         ("01234567", "no alarm with ID"),
@@ -221,7 +229,9 @@ def test_clear_all_asks_for_confirmation_on_a_terminal(
 def test_freeze_alarm_can_be_cleared_only_after_the_freeze_is_lifted(data: Path) -> None:
     frozen = data / "sumdb" / "sum.example" / "frozen.json"
     change_store(
-        data, tampered(WIDGET), lambda store: store.raise_alarm("sumdb:sum.example", "a fork", "a-ours.note, b")
+        data,
+        tampered(WIDGET),
+        lambda store: store.alarms.raise_alarm("sumdb:sum.example", "a fork", "a-ours.note, b"),
     )
     frozen.parent.mkdir()
     frozen.write_text("{}")
@@ -241,7 +251,7 @@ def test_freeze_alarm_can_be_cleared_only_after_the_freeze_is_lifted(data: Path)
 @pytest.mark.slow
 def test_a_thousand_alarms_are_listed_and_cleared(data: Path) -> None:
     change_store(
-        data, *(lambda store, n=n: store.raise_alarm(f"hash:{WIDGET}.zip:h1:{n}", "look") for n in range(1000))
+        data, *(lambda store, n=n: store.alarms.raise_alarm(f"hash:{WIDGET}.zip:h1:{n}", "look") for n in range(1000))
     )
     ids = [alarm["short"] for alarm in listed()]
     assert alarms().out.count(str(WIDGET)) == 1000

@@ -22,7 +22,7 @@ from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.node.control.health import attention, find_problems
 from p2pmods.node.control.store_reports import status_report
 from p2pmods.node.control.verdict import go_report, go_status, verdict
-from p2pmods.store.store import StoreStatistics
+from p2pmods.store.counts import StoreStatistics
 from tests.cli.commands.cluster import MESH_ENV, Cluster
 from tests.cli.reports import row, squeezed
 from tests.cli.runner import p2pmods_in_process
