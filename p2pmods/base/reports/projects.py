@@ -46,6 +46,7 @@ class ProjectsReport(TypedDict):
 
     projects: list[ProjectReport]
     replication: NotRequired[ReplicationReport | None]
+    unconfirmed: NotRequired[list[str] | None]  # see `Projects.unconfirmed`
 
 
 class ProjectsSummary(TypedDict):
@@ -61,6 +62,7 @@ class ProjectsSummary(TypedDict):
     ready_directories: NotRequired[list[str]]  # most recently used first
     unready_directories: NotRequired[list[str]]  # includes the projects whose needs are unknown
     replication: ReplicationReport | None
+    unconfirmed: NotRequired[list[str] | None]  # see `Projects.unconfirmed`
 
 
 class TeamUseReport(TypedDict):

@@ -66,9 +66,14 @@ class Exclusion:
 
 
 class Exclusions:
-    """An immutable list of exclusions, the oldest first."""
+    """An immutable list of exclusions, the oldest first.
 
-    def __init__(self, items: Iterable[Exclusion] = ()) -> None:
+    `confirmed` is None unless an earlier list was lost. Any repository may have been on that list, so everything is
+    then hidden but the directories and repositories in `confirmed`, which the user has added since.
+    """
+
+    def __init__(self, items: Iterable[Exclusion] = (), confirmed: frozenset[str] | None = None) -> None:
+        self.confirmed = confirmed
         self.items = tuple(dict.fromkeys(items))
         self.places = frozenset[str]().union(*(item.places for item in self.items))
         self._removed = frozenset[str]().union(*(item.places for item in self.items if item.is_removed))
@@ -80,8 +85,29 @@ class Exclusions:
         """Return whether some of the needs from `location` are known to be those of an excluded repository."""
         return bool(self.places & location.places or self._parents & location.repositories)
 
+    @property
+    def may_cover_any(self) -> bool:
+        return bool(self.items) or self.confirmed is not None
+
     def may_cover(self, location: Location) -> bool:
-        return self.covers(location) if location.is_known else bool(self.items)
+        if not location.is_known:
+            return self.may_cover_any
+        return self.covers(location) or self.needs_confirmation(location)
+
+    def needs_confirmation(self, location: Location) -> bool:
+        """Return whether a lost list may have covered `location`."""
+        if self.confirmed is None:
+            return False
+        return self.confirmed.isdisjoint(location.within) or not location.repositories <= self.confirmed
+
+    def confirming(self, directory: str, location: Location) -> Exclusions:
+        """Record that the user has decided about the project with the real path `directory`."""
+        if self.confirmed is None:
+            return self
+        return Exclusions(self.items, self.confirmed | location.repositories | {directory})
+
+    def with_items(self, items: Iterable[Exclusion]) -> Exclusions:
+        return Exclusions(items, self.confirmed)
 
     def removes(self, location: Location) -> bool:
         return bool(self._removed & location.within)
@@ -93,8 +119,10 @@ class Exclusions:
             for item in (*self.items, new)
         ]
         forgotten = set([item for item in items if item.is_removed][:-max_removed]) - {new}
-        return Exclusions(item for item in items if item not in forgotten)
+        return self.with_items(item for item in items if item not in forgotten)
 
     def restoring(self, added: Exclusion) -> Exclusions:
         """Undo the removal of a repository. A local one stays local."""
-        return Exclusions(item for item in self.items if not (item.is_removed and item.is_same_repository(added)))
+        return self.with_items(
+            item for item in self.items if not (item.is_removed and item.is_same_repository(added))
+        )

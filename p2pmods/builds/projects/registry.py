@@ -148,7 +148,7 @@ class _Saved(NamedTuple):
     """The contents of the file. `teams` has the private patterns of the present and the former teams."""
 
     projects: Iterable[KnownProject] = ()
-    exclusions: Iterable[Exclusion] = ()
+    exclusions: Exclusions = Exclusions()
     teams: Mapping[str, Patterns] = {}
 
 
@@ -183,8 +183,7 @@ class Projects:
         if self._loaded is None:
             with self._lock:
                 if self._loaded is None:
-                    projects, exclusions, self._teams = _read(self._file)
-                    self.exclusions = Exclusions(exclusions)
+                    projects, self.exclusions, self._teams = _read(self._file)
                     self._loaded = {project.directory: project for project in projects}
         return self._loaded
 
@@ -199,6 +198,19 @@ class Projects:
     def _unexpired(self) -> list[KnownProject]:
         oldest = self._clock() - self._limits.project_ttl
         return [project for project in reversed(self._projects.values()) if project.is_added or project.at > oldest]
+
+    def unconfirmed(self) -> list[str] | None:
+        """Return the directories that are hidden only because the file was damaged.
+
+        The result is None if the user has nothing to do, and empty if no project has been seen since the damage.
+        """
+        projects = [project for project in self.all() if not (project.is_local or project.directory in self.missing)]
+        exclusions = self.exclusions
+        if exclusions.confirmed is None:
+            return None
+        waiting = [project.directory for project in projects if exclusions.needs_confirmation(project.whole_location)]
+        has_responded = bool(exclusions.confirmed or exclusions.items)
+        return None if has_responded and not waiting else waiting
 
     def using(self, module: ModuleVersion) -> list[str]:
         """Return the sorted directories of the projects whose builds use `module`."""
@@ -246,7 +258,7 @@ class Projects:
             if is_local:
                 self.exclusions = self.exclusions.adding(exclusion.at(known.location), self._limits.max_removed)
             else:
-                self.exclusions = self.exclusions.restoring(exclusion)
+                self.exclusions = self.exclusions.restoring(exclusion).confirming(real, known.whole_location)
             self._touch(replace(known, is_added=True), settings, needs, mode, must_save=True)
 
     def _located(self, directory: str, real: str, location: Location) -> KnownProject:
@@ -314,7 +326,7 @@ class Projects:
     def _replace_exclusions(self, found: Mapping[Exclusion, Exclusion]) -> None:
         if any(old != new for old, new in found.items()):
             with self._lock:
-                self.exclusions = Exclusions(found.get(item, item) for item in self.exclusions.items)
+                self.exclusions = self.exclusions.with_items(found.get(item, item) for item in self.exclusions.items)
                 self.version += 1
                 self._save()
 
@@ -471,9 +483,7 @@ class Projects:
         self._apply_exclusions()
         self._saved_at = self._clock()
         try:
-            write_private_json(
-                self._file, _to_json(_Saved(self._projects.values(), self.exclusions.items, self._teams))
-            )
+            write_private_json(self._file, _to_json(_Saved(self._projects.values(), self.exclusions, self._teams)))
         except OSError as error:
             if must_save:
                 raise UserError(f"cannot write {self._file}: {error.strerror or error}") from error
@@ -533,8 +543,9 @@ def _to_json(saved: _Saved) -> dict[str, Any]:
         "projects": encoded,
         "rests": encoded_rests,
         "needs": encode_needs(numbers),
-        "removed": [item.directory for item in saved.exclusions if item.is_removed],  # for earlier releases
-        "exclusions": [item.to_json() for item in saved.exclusions],
+        "removed": [item.directory for item in saved.exclusions.items if item.is_removed],  # for earlier releases
+        "exclusions": [item.to_json() for item in saved.exclusions.items],
+        "confirmed": None if saved.exclusions.confirmed is None else sorted(saved.exclusions.confirmed),
         "teams": {name: str(patterns) for name, patterns in saved.teams.items()},
     }
 
@@ -546,14 +557,18 @@ def saved_directories(data: Path) -> list[Path]:
 
 
 def _read(file: Path) -> _Saved:
-    """Return the file's contents, which are empty if it is missing or damaged."""
+    """Return the file's contents, or an empty list. After damage, each project on that list needs confirmation."""
+    lost = _Saved(exclusions=Exclusions(confirmed=frozenset()))
     try:
-        return read_json(file, MAX_FILE_SIZE, _parse) or _Saved()
+        saved = read_json(file, MAX_FILE_SIZE, _parse)
     except BrokenFile as error:
         log.warning("failed to read the project list; starting a new one", reason=str(error))
         with suppress(OSError):
             error.back_up()
-        return _Saved()
+        return lost
+    if saved is None and os.path.lexists(f"{file}.damaged"):  # It was moved away, and has not been replaced yet.
+        return lost
+    return saved or _Saved()
 
 
 def _parse(saved: Any) -> _Saved:
@@ -596,7 +611,9 @@ def _parse(saved: Any) -> _Saved:
     else:
         exclusions = [Exclusion(str(name), is_removed=True) for name in saved["removed"]]
         exclusions += [Exclusion(project.real_path, is_removed=False) for project in projects if project.is_local]
-    return _Saved(projects, exclusions, {name: Patterns(str(text)) for name, text in saved.get("teams", {}).items()})
+    confirmed = None if saved.get("confirmed") is None else frozenset(map(str, saved["confirmed"]))
+    teams = {name: Patterns(str(text)) for name, text in saved.get("teams", {}).items()}
+    return _Saved(projects, Exclusions(exclusions, confirmed), teams)
 
 
 def _parse_go_lines(saved: Any) -> frozenset[GoLine]:

@@ -59,7 +59,7 @@ class ProjectReports:
         `proxies` are the `local_proxies` of the GOPROXY in the user's shell, which applies to every project.
         """
         reports = [report for report in self._reports(proxies) if report["added"] or report["exists"]]
-        return {"projects": reports, "replication": self.replication()}
+        return {"projects": reports, "replication": self.replication(), "unconfirmed": self.projects.unconfirmed()}
 
     def summary(self) -> ProjectsSummary:
         """Return `projects` of `status --json`."""
@@ -76,6 +76,7 @@ class ProjectReports:
             "min_copies": min((item["total"] for item in copies), default=None),
             "min_online": min((item["online"] for item in copies), default=None),
             "replication": self.replication(),
+            "unconfirmed": self.projects.unconfirmed(),
         }
 
     def _reports(self, proxies: str = "") -> list[ProjectReport]:

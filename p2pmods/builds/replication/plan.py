@@ -159,7 +159,7 @@ class Planner:
     def plan(self, teams: Sequence[TeamView]) -> Plan:
         """Return the plan for these teams. Raises StoreError."""
         plan = Plan()
-        if any(team.role.announces for team in teams) and self.projects.locate_exclusions().items:
+        if any(team.role.announces for team in teams) and self.projects.locate_exclusions().may_cover_any:
             self.follower.check_trees()  # This may show that a project belongs to an excluded repository.
         projects = [(project, project.needs(self.projects.platforms)) for project in self.projects.all()]
         wanted: dict[Demand, Collection[Need]] = {

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from p2pmods.base.errors import printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.terminal.output import ago, hint_lines, plural, table
+from p2pmods.node.control.health import damaged_project_list
 
 if TYPE_CHECKING:
     from p2pmods.base.reports.projects import ProjectReport, ProjectsReport, ProjectsSummary, ReplicationReport
@@ -19,8 +20,13 @@ def project_lines(report: ProjectsReport, *, is_running: bool, needs_start: bool
     notes = [f"This machine {text}." for text in _team_work(replication)]
     if replication is not None and replication["problem"]:
         notes.append(f"Copying is suspended: {printable(replication['problem'])}.")
+    if (unconfirmed := report.get("unconfirmed")) is not None:
+        damage = damaged_project_list()
+        notes.append(f"{damage.text}.")
+        notes += [f"Not confirmed yet: {printable(directory, 1000)}" for directory in unconfirmed]
+        notes += hint_lines(damage.advice)
     if not projects:
-        advice = f"build a project, or run `{suggest('projects add')}` in its directory"
+        advice = f"build a project, or run `{suggest('projects add')}` in its directory" * (unconfirmed is None)
         return ["No projects are known yet.", *notes, *hint_lines(advice)]
     rows = [
         (printable(item["directory"], 1000), _readiness(item), _copies(item, is_running=is_running), _use(item))

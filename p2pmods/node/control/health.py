@@ -434,6 +434,17 @@ def _peer_versions(report: StatusReport) -> Iterator[Finding]:
         yield failed("versions", text, "upgrade p2pmods on those machines")
 
 
+def damaged_project_list() -> Finding:
+    text = "projects.json was damaged and has lost its `--local` marks, so only projects that you add are announced"
+    advice = f"run `{suggest('projects add')}` in each project, with `--local` to hide it from your team"
+    return failed("projects", text, advice)
+
+
+def _project_list(report: StatusReport) -> Iterator[Finding]:
+    if (projects := report.get("projects")) and projects.get("unconfirmed") is not None:
+        yield damaged_project_list()
+
+
 def _projects(report: StatusReport) -> Iterator[Finding]:
     if (projects := report.get("projects")) is None or (replication := projects["replication"]) is None:
         return
@@ -506,6 +517,7 @@ CHECKS: Final[tuple[tuple[Callable[[StatusReport], bool], Callable[[StatusReport
     (_watching_lan, _discovery),
     (_in_swarm, _uploads),
     (_watching_lan, _peer_versions),
+    (_always, _project_list),
     (_running, _projects),
     (_running, _downloads),
 )

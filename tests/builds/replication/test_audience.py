@@ -323,3 +323,27 @@ async def test_dotfiles_do_not_join_the_projects_in_a_home_directory(laptop, mon
 )
 def test_module_path_is_found_in_any_spelling(text):
     assert module_paths(text + b"\nmodule.example/x v1.0.0\nmodule " + b"//\n" * 100_000) == {"a.b/c"}
+
+
+@pytest.mark.parametrize("damage", ["truncated", "directory"])
+async def test_after_damage_only_the_repositories_that_were_added_again_are_announced(laptop, damage):
+    await laptop.build(shared := commit(laptop.write("open")))
+    laptop.mark(hidden := commit(laptop.write("app")), "local")
+    file = laptop.home / "projects.json"
+    if damage == "truncated":
+        file.write_text(file.read_text()[:-1])
+    else:
+        file.unlink()
+        file.mkdir()
+    for _ in range(2):
+        laptop.restart()
+        assert laptop.projects.unconfirmed() == []
+    assert await laptop.settled() == NOTHING
+    laptop.mark(laptop.write("scratch"), "remove")
+    laptop.mark(shared, "add")
+    assert laptop.projects.unconfirmed() is None
+
+    laptop.restart()
+    await laptop.build(hidden)
+    assert (await laptop.settled())["red"] == {1, 2}
+    assert laptop.projects.unconfirmed() == [str(hidden)]

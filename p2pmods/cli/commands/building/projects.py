@@ -43,7 +43,7 @@ def show(data: Path | None, *, as_json: bool) -> None:
     if has_subcommand(data=data):
         return
     directory = data_directory(data)
-    report: ProjectsReport = {"projects": [], "replication": None}
+    report: ProjectsReport = {"projects": [], "replication": None, "unconfirmed": None}
     with suppress(NoStore), connect_to_node(directory) as node:
         report = node.get("projects", {"proxies": shell_proxies()})
         if "replication" not in report:

@@ -179,3 +179,20 @@ async def test_teammate_builds_after_the_author_and_the_upstream_are_gone(machin
     sandbox.upstream.files.clear()
     await shell(bob, f"git clone -q {project} clone; cd clone; go build .", bob.home)
     assert not any("secret" in path for path in sandbox.upstream.requests)
+
+
+@pytest.mark.slow
+@pytest.mark.go
+async def test_a_damaged_list_is_reported_until_the_projects_are_added_again(home):
+    sandbox = Sandbox(home)
+    project = sandbox.project(GREET)
+    async with sandbox.upstream.running():
+        await sandbox.p2pmods("get", ".", cwd=project)
+        (sandbox.data / "projects.json").write_text("{")
+        for command in ("doctor", "status", "projects"):
+            result = await sandbox.p2pmods(command)
+            assert "projects.json was damaged" in result.out + result.err, command
+    await sandbox.p2pmods("check", cwd=project)
+    assert f"Not confirmed yet: {project}" in (await sandbox.p2pmods("projects")).out
+    await sandbox.p2pmods("projects", "add", project)
+    assert "was damaged" not in (await sandbox.p2pmods("projects")).out
