@@ -28,9 +28,9 @@ from p2pmods.mesh.discovery import mdns as mdns_module
 from p2pmods.mesh.discovery import network_watch
 from p2pmods.mesh.team import document_sync
 from p2pmods.mesh.transfer import streaming_gate
-from p2pmods.proxy.fetch.moved_tags import MovedTagCheck
 from p2pmods.proxy.fetch.prefetch import Prefetcher
 from p2pmods.sources.upstream.proxy.client import ProxyClient
+from p2pmods.sources.upstream.vcs.client import VersionControl
 from tests.clocks import IdleClock
 from tests.polling import TIMEOUT
 from tests.world import World, limits_of, open_world
@@ -163,10 +163,16 @@ def _hide_network_changes(request: pytest.FixtureRequest, monkeypatch: pytest.Mo
 
 
 @pytest.fixture(autouse=True)
-def _skip_tag_checks(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Keep nodes from looking up the made-up hosts of cached private modules."""
-    if request.path.name != "test_moved_tags.py":
-        monkeypatch.setattr(MovedTagCheck, "start", lambda *_: None)
+def _check_tags_locally(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the check for moved tags reach only a test's own `GitHost`. Any other host counts as unreachable."""
+    hash_tags = VersionControl.hash_tags
+
+    async def hash_local_tags(vcs: VersionControl, origins: Any, client_env: Any) -> Any:
+        is_redirected = client_env is not None and client_env.environ.get("GIT_CONFIG_VALUE_0") == "https://"
+        needs_discovery = any(not module.path.startswith("github.com/") for module in origins)
+        return await hash_tags(vcs, origins, client_env) if is_redirected and not needs_discovery else {}
+
+    monkeypatch.setattr(VersionControl, "hash_tags", hash_local_tags)
 
 
 @pytest.fixture(autouse=True)

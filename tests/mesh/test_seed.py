@@ -30,6 +30,7 @@ from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.testing.modzips import make_module_zip
 from tests.mesh.hostile_peer import digest, open_eve, sending, versions_at
 from tests.mesh.seed_progress import has_zip, seed_report, wait_copied, wait_report
+from tests.node.api.shares import request_paths, shared
 from tests.polling import wait_until
 from tests.world import SWARM, WIDGET, noise, wait_offered, wait_until_connected
 
@@ -389,3 +390,16 @@ async def test_tampered_copy_is_not_stored_and_its_provider_is_banned(
     assert (report["copied"], report["waiting"]) == (0, 1)
     assert not seed.node.store.indexed_copies(FileKey(module, FileKind.ZIP))
     assert (await seed.status())["alarms"] == []
+
+
+async def test_seed_does_not_copy_what_a_guest_downloads(world: World, cluster: Cluster) -> None:
+    seed = await cluster.start("seed", seed=True, upstream="off")
+    ann = await cluster.start("ann", seed)
+    await wait_until_connected(seed, ann)
+    async with shared(ann) as guest:
+        for path in request_paths(world.publish(SMALL)):
+            assert (await guest.get(path)).status_code == 200
+    await wait_offered(seed, SMALL)
+    await fetch(ann, world.publish(PLAIN))
+    await wait_copied(seed, PLAIN)
+    assert announced(ann) == {PLAIN}

@@ -25,6 +25,7 @@ from tests.node.api.shares import cache, request_paths, shared
 from tests.polling import wait_until
 from tests.proxy.fetch.malware import MALWARE, let_a_day_pass
 from tests.shells import Student
+from tests.sources.bucket import nodes as bucket_nodes
 from tests.world import WIDGET, noise, quick_zip, zip_h1
 
 TEAM = {"swarm": f"room:{bytes(32).hex()}"}  # Only a team's node uses an upstream on loopback for others.
@@ -354,3 +355,16 @@ async def test_whatever_go_alone_has_verified_is_served_without_an_uplink(world,
                 assert (await guest.get(f"{module.path}/@v/list")).text == "v1.0.0\n"
                 assert (await guest.get(url_of(module))).content == world.zips[module]
                 assert await student.lookup(lookup_path(module))
+
+
+@pytest.mark.slow
+@pytest.mark.limits(maintenance=bucket_nodes.QUICK)
+async def test_guests_download_is_not_uploaded_to_the_bucket(world):
+    bucket = world.directory / "bucket"
+    async with world.node(**TEAM) as node, shared(node) as guest:
+        for name in request_paths(world.publish(OTHER)):
+            assert (await guest.get(name)).status_code == 200
+        await cache(node, world.publish())
+    async with bucket_nodes.writer(world, bucket.as_uri(), "node") as node:
+        await bucket_nodes.wait_uploaded(node, WIDGET)
+    assert not (bucket / url_of(OTHER)).exists()

@@ -7,11 +7,15 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from p2pmods.go.gomod.module import ModuleVersion
 from simulations import upstream_faults as faults
+from tests.mesh.link_traffic import record_link_traffic
+from tests.mesh.private_modules import start, start_behind
 from tests.mesh.private_swarms import OFFICE, join, members
 from tests.node.api.clients import metric
 from tests.polling import wait_until
 from tests.proxy.limits import QUICK_RETRIES
+from tests.sessions import sums
 from tests.world import WIDGET, Client, World, open_cluster
 
 if TYPE_CHECKING:
@@ -71,11 +75,27 @@ async def test_a_node_is_not_its_own_peer_when_it_has_just_removed_something(wor
         assert ann.node.node_id not in str((await check(ann, KEYS[2:]))["peer"])
 
 
-async def test_check_does_not_query_peers_for_a_private_path(world: World) -> None:
-    async with open_pair(world, private="example.org/acme") as (_, bob):
-        other = world.publish(type(WIDGET)("example.org/other", "v1.0.0"))
-        key = [other.path, other.version, "zip"]
-        assert (await check(bob, [KEYS[2], key]))["nowhere"] == [KEYS[2], key]
+async def test_check_does_not_query_peers_for_a_private_path(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    public, private = (world.publish(ModuleVersion(f"{name}.example/lib", "v1.0.0")) for name in ("open", "corp"))
+    keys = [[module.path, module.version, "zip"] for module in (public, private)]
+    sent = record_link_traffic(monkeypatch)
+    async with open_pair(world, private="corp.example") as (_, bob):
+        session = await bob.control("POST", "sessions", {"go_sum": sums(world, [public, private])})
+        report = await bob.control("POST", "check", {"keys": keys, "toolchain": None, "session": session["token"]})
+        assert report["nowhere"] == keys
+    assert b"open.example" in sent
+    assert b"corp.example" not in sent
+
+
+async def test_team_private_path_never_goes_to_its_directory(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without a go.sum, only the directory is asked. There are enough paths for each node to be the home of some."""
+    keys = [[f"{name}.example/lib{number}", "v1.0.0", "zip"] for name in ("open", "corp") for number in range(30)]
+    async with open_cluster(world) as cluster:
+        bob = await start_behind(cluster, "bob", await start(cluster, "ann"))
+        sent = record_link_traffic(monkeypatch)
+        await check(bob, keys)
+    assert b"open.example" in sent
+    assert b"corp.example" not in sent
 
 
 async def test_malformed_key_is_reported_as_nowhere(world: World) -> None:

@@ -24,6 +24,8 @@ from p2pmods.proxy.maintenance.limits import MaintenanceLimits
 from p2pmods.store.counts import StoreCounts
 from p2pmods.store.eviction_and_withdrawal import TEAM_WATER, Demand
 from p2pmods.store.limits import StoreLimits
+from p2pmods.store.store import Store
+from tests.builds.projects.samples import add_project
 from tests.mesh.samples import captured_log
 from tests.polling import wait_until
 from tests.store.opening import open_store
@@ -542,3 +544,16 @@ async def test_hard_link_is_not_evicted(limited: LimitedStore, monkeypatch: pyte
     limited.limit_to_evict(2)
     await limited.disk_limiter.check()
     assert limited.zips == [0, 3, 4]
+
+
+@pytest.mark.slow
+async def test_node_keeps_its_oldest_zip_if_a_project_needs_it(world: World) -> None:
+    for number, module in enumerate(MODULES):
+        world.publish(module, noise(200_000 + 2 * number))
+    async with world.node(disk_limit="off") as client:
+        await add_project(world, client, MODULES[0])
+        used_bytes = await fetch_all(client)
+    world.limits = replace(world.limits, store=StoreLimits(in_use_duration=0.0))
+    async with world.node(disk_limit=DiskLimit(used_bytes, None)) as client:
+        await wait_until(lambda: client.node.store.counts.statistics().bytes <= 0.6 * used_bytes)
+        assert (await client.get(zip_of(MODULES[0]))).headers["P2pmods-Source"] == "store"

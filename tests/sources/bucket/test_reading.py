@@ -24,6 +24,7 @@ from p2pmods.sources.bucket.limits import BucketLimits
 from p2pmods.sources.bucket.reader import BucketReader
 from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults as faults
+from tests.node.api.shares import shared
 from tests.polling import wait_until
 from tests.sessions import sums
 from tests.sources.bucket.conftest import use_endpoint
@@ -379,3 +380,13 @@ async def test_a_tampered_zip_in_a_burst_reaches_only_a_command_that_asks_for_it
     async with world.node(offline=True) as client:
         assert (await zip_for_go_sum(client, honest)).content == world.zips[WIDGET]
         assert (await client.get(ZIP)).content == world.zips[WIDGET]
+
+
+async def test_the_bucket_is_not_read_for_a_guest(world, bucket):
+    await fill(bucket, world)
+    world.upstream.remove(WIDGET)
+    async with world.node(bucket=bucket.url, swarm=world.meshed()["swarm"]) as client, shared(client) as guest:
+        for key in (MOD, ZIP):
+            assert (await guest.get(key.url_path)).status_code == 404
+        assert world.request_count("/lookup/") == 1
+        assert (await client.get(ZIP)).headers["P2pmods-Source"] == "bucket"
