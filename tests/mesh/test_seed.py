@@ -17,6 +17,7 @@ from p2pmods.builds.replication.seed_queue import FOREIGN_NETWORK
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.directory.keys import key_of_file
 from p2pmods.mesh.limits import MeshLimits
+from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.mesh.transfer.piece_client import PieceClient
 from p2pmods.mesh.transfer.piece_server import PieceServer
 from p2pmods.protocol.directory.limits import SeedLimits
@@ -28,6 +29,7 @@ from p2pmods.protocol.transfer.messages import FileHead, GetFile
 from p2pmods.protocol.wire.events import Code
 from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.testing.modzips import make_module_zip
+from tests.builds.projects.samples import add_project
 from tests.mesh.hostile_peer import digest, open_eve, sending, versions_at
 from tests.mesh.seed_progress import has_zip, seed_report, wait_copied, wait_report
 from tests.node.api.shares import request_paths, shared
@@ -403,3 +405,28 @@ async def test_seed_does_not_copy_what_a_guest_downloads(world: World, cluster: 
     await fetch(ann, world.publish(PLAIN))
     await wait_copied(seed, PLAIN)
     assert announced(ann) == {PLAIN}
+
+
+@pytest.mark.parametrize("reason", ["local project", "damaged list"])
+async def test_seed_is_not_told_of_downloads_that_may_be_for_a_hidden_project(
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch, reason: str
+) -> None:
+    answers, may_tell_seeds = [], SharingPolicy.may_tell_seeds
+
+    async def record(policy: SharingPolicy) -> bool:
+        answers.append(await may_tell_seeds(policy))
+        return answers[-1]
+
+    monkeypatch.setattr(SharingPolicy, "may_tell_seeds", record)
+    async with world.node("ann") as ann:
+        await add_project(world, ann, local=True)
+    if reason == "damaged list":
+        (ann.node.config.data / "projects.json").write_text("{")
+    seed = await cluster.start("seed", seed=True, upstream="off")
+    ann = await cluster.start("ann", seed)
+    await wait_until_connected(seed, ann)
+    await fetch(ann, world.publish())
+    await wait_until(lambda: answers)
+    await wait_offered(seed)
+    report = await seed_report(seed)
+    assert (any(answers), report["waiting"], report["copied"]) == (False, 0, 0)

@@ -9,21 +9,23 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.base.errors import NO_SWARM
+from p2pmods.base.errors import NO_SWARM, PeerRefused
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite
 from p2pmods.config.values import parse_peers
+from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.node import swarm_runner, swarms
 from p2pmods.protocol.identity.swarm import Swarm
+from p2pmods.protocol.transfer import messages
 from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.testing.upstream_exchange import UpstreamExchange, send
 from simulations import upstream_faults as faults
 from tests.mesh.downloads import FROM_PEERS, download, fetch_all
 from tests.mesh.private_swarms import OFFICE, TEAM, address, get_zip, join, wait_members
 from tests.mesh.seed_progress import wait_copied
-from tests.polling import wait_until
+from tests.polling import TIMEOUT, wait_until
 from tests.store.module_caches import fill_module_cache
-from tests.world import WIDGET, noise
+from tests.world import WIDGET, noise, zip_h1
 
 if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
@@ -249,3 +251,14 @@ async def test_private_paths_of_a_removed_setting_are_not_looked_up(world: World
     ann = await cluster.start("ann", swarm="public")
     assert not mesh_of(ann, "public").policy.may_ask(WIDGET.path)
     assert not ann.node.prover.needs_proof(FileKey(WIDGET, FileKind.ZIP))
+
+
+async def test_unverified_file_goes_to_the_team_but_not_to_the_public_swarm(world: World, cluster: Cluster) -> None:
+    world.publish(recorded=False)
+    ann, bob = await start_all(cluster, "office public", "office public")
+    assert (await ann.get(ZIP)).status_code == 200
+    digest = h1_digest(zip_h1(WIDGET, world.zips[WIDGET]))
+    request = messages.GetByHash(WIDGET.path, WIDGET.version, messages.ZIP, digest)
+    await mesh_of(bob, "office").links.ask(ann.node_id, request, TIMEOUT)
+    with pytest.raises(PeerRefused):
+        await mesh_of(bob, "public").links.ask(ann.node_id, request, TIMEOUT)

@@ -8,9 +8,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import pytest
+import trio
 
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.node.api.limits import ApiLimits
+from p2pmods.proxy.ingest.write_behind import WriteBehind
+from p2pmods.proxy.sharing.manifest_signer import ManifestSigner
 from simulations import upstream_faults as faults
 from tests.mesh.private_modules import LIB, TEAM, fetch_statuses, start
 from tests.mesh.private_swarms import join, wait_members
@@ -180,3 +184,25 @@ async def test_other_content_is_accepted_after_rm(world: World, cluster: Cluster
     await bob.control("POST", "allow", {"modules": [str(LIB)]})
     assert await fetch_statuses(bob) == {200}
     assert (await bob.file(LIB, "mod")).content == MOVED
+
+
+@pytest.mark.limits(api=ApiLimits(write_behind_timeout=0))
+async def test_content_that_is_not_on_disk_yet_is_not_mixed_with_signed_content(
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    move_tag(world)
+    ann = await start(cluster, "ann")
+    assert await fetch_statuses(ann) == {200}
+    await ann.node.commands.wait_written()
+    world.publish(LIB, recorded=False)
+    may_write = trio.Event()
+    monkeypatch.setattr(WriteBehind, "_wait_idle", lambda _self: may_write.wait())
+    monkeypatch.setattr(ManifestSigner, "_start_signing", lambda *_: None)  # Signing is background work too.
+    bob = await start(cluster, "bob")
+    assert (await bob.file(LIB, "mod")).status_code == 200
+    await join(bob, ann, swarm=TEAM)
+    await wait_members(bob, 1, TEAM.name)
+    response = await bob.file(LIB, "zip")
+    may_write.set()
+    assert response.content == world.zips[LIB]
+    assert await alarms(bob) == [f"signed:{LIB}"]

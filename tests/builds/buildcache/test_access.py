@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 import trio
 
@@ -94,3 +96,10 @@ async def test_on_a_metered_connection_only_get_build_downloads_and_only_what_is
     await bob.go("clean", "-cache")
     assert (await bob.get_build())["taken"] == 2
     assert not bob.cache_contains(b"honest high")
+
+
+async def test_nothing_is_downloaded_from_a_peer_that_may_not_sign(team, ann):
+    bob = await team.machine("bob")
+    policy = bob.client.node.mesh.policy
+    policy.access = replace(policy.access, may_sign=lambda node: node != ann.id)  # as for a CI job
+    assert (await bob.get_build())["taken"] == 0

@@ -31,13 +31,14 @@ from p2pmods.protocol.wire.codec import encode, evolve
 from p2pmods.sources.upstream.sink import BytesSink
 from simulations import upstream_faults as faults
 from tests.mesh.downloads import files_asked
-from tests.mesh.hostile_peer import never_responding
+from tests.mesh.hostile_peer import never_responding, sending
 from tests.mesh.limits import QUICK_FAILURE
 from tests.mesh.linked_nodes import start_pair
 from tests.polling import wait_until
+from tests.proxy.limits import QUICK_RETRIES
 from tests.sessions import check, command, go_sum
 from tests.store.module_caches import fill_module_cache
-from tests.world import WIDGET, Cluster, World, wait_until_connected, zip_h1
+from tests.world import WIDGET, Cluster, World, quick_zip, wait_until_connected, zip_h1
 
 if TYPE_CHECKING:
     from p2pmods.mesh.links.incoming_request import PeerRequest
@@ -346,3 +347,15 @@ def test_largest_query_fits_and_a_larger_one_is_rejected() -> None:
     encode(WhichByHash((longest,) * MAX_QUERIED_FILES))
     with pytest.raises(ValueError, match="files"):
         WhichByHash((longest,) * (MAX_QUERIED_FILES + 1))
+
+
+@pytest.mark.limits(upstream=QUICK_RETRIES)
+async def test_teammate_that_sends_other_content_is_banned_as_a_provider(pair: HostilePair) -> None:
+    pair.world.publish(recorded=False)
+    pair.world.upstream.fault("", faults.status(500))
+    wrong = quick_zip(WIDGET, {"widget.go": b"package tampered\n"})
+    pair.eve.links.on(GetByHash, sending(FileHead(None, None), wrong))
+    get = await command(pair.ann, go_sum(pair.world))
+    assert (await get(WIDGET, "zip")).status_code != 200
+    assert pair.mesh.bans.is_banned(pair.eve.node_id)
+    assert (await pair.ann.status())["alarms"] == []

@@ -368,3 +368,16 @@ async def test_guests_download_is_not_uploaded_to_the_bucket(world):
     async with bucket_nodes.writer(world, bucket.as_uri(), "node") as node:
         await bucket_nodes.wait_uploaded(node, WIDGET)
     assert not (bucket / url_of(OTHER)).exists()
+
+
+async def test_guest_cannot_read_a_local_directory_in_goproxy(world):
+    world.upstream.remove(world.publish())
+    directory = world.directory / "proxy"
+    (directory / url_of(WIDGET)).parent.mkdir(parents=True)
+    (directory / url_of(WIDGET)).write_bytes(world.zips[WIDGET])
+    async with (
+        world.node(upstream=f"{world.upstream.url},{directory.as_uri()}", **TEAM) as node,
+        shared(node) as guest,
+    ):
+        assert (await guest.get(url_of(WIDGET))).status_code == 404
+        assert (await node.file(WIDGET, "zip")).status_code == 200

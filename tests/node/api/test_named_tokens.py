@@ -283,6 +283,9 @@ async def test_local_secrets_do_not_work_over_https_and_no_process_is_identified
             assert (await remote.get(f"/{token}{mod}")).status_code == status
         upload = await remote.put("/api/packages/me/go/upload", content=b"zip", headers=basic("me", node.secret))
         assert upload.status_code == 401
+        assert (
+            await remote.get("/-/api/v1/status", headers={"Authorization": f"Bearer {node.secret}"})
+        ).status_code == 404
         assert (await node.get(mod, **bearer(secret))).status_code == 200
         assert searches == []
         assert (await node.get(f"/{session}{mod}")).status_code == 200
@@ -311,3 +314,16 @@ async def test_a_public_token_gets_no_file_that_differs_from_its_record(
             response = await node.file(WIDGET, kind, **bearer(secret))
             assert response.status_code == 403
             assert "does not match the checksum database" in response.text
+
+
+async def test_https_needs_a_token_even_if_loopback_does_not(world: World, tmp_path: Path) -> None:
+    world.publish()
+    create(world, "ci")
+    cert, key = issue(tmp_path)
+    mod = f"/{WIDGET.path}/@v/v1.0.0.mod"
+    async with (
+        world.node(tls_cert=str(cert), tls_key=str(key), tls_listen="127.0.0.1:0") as node,
+        https(node) as remote,
+    ):
+        assert (await node.get(mod)).status_code == 200
+        assert (await remote.get(mod)).status_code == 401
