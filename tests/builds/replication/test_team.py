@@ -27,6 +27,7 @@ from tests.builds.replication.replicas import (
     wait_kept,
     wait_private_copy,
 )
+from tests.mesh.link_traffic import record_link_traffic
 from tests.mesh.private_modules import LIB, TEAM, fetch_statuses
 from tests.mesh.team.rotation import team_mesh
 from tests.polling import wait_until
@@ -79,7 +80,8 @@ async def test_project_builds_on_a_new_machine_after_its_author_and_the_upstream
     assert (await cid.why(WIDGET))["team"]["need"] == [ann.node_id]
 
 
-async def test_upgrade_sends_only_the_new_files_and_no_name_of_a_project(world, cluster, sent):
+async def test_upgrade_sends_only_the_new_files_and_no_name_of_a_project(world, cluster, sent, monkeypatch):
+    traffic = record_link_traffic(monkeypatch)
     world.publish(), world.publish(GADGET)
     ann = await start(cluster, "ann")
     shop = await add_project(world, ann, WIDGET, name="nightingale")
@@ -93,6 +95,7 @@ async def test_upgrade_sends_only_the_new_files_and_no_name_of_a_project(world, 
     assert (b"gadget" in lines, b"widget" in lines) == (True, False)
     await wait_until(lambda: "gadget" in catalogs_path(bob.node.config.data, TEAM.name).read_text())
     assert not any(b"nightingale" in file.read_bytes() for file in bob.node.config.data.glob("rosters/*.json"))
+    assert b"nightin" not in traffic
     assert (await bob.why(GADGET))["team"] == {"have": [ann.node_id], "need": [ann.node_id]}
     await wait_copies(ann, 2)
     await cluster.stop(bob)

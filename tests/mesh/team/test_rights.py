@@ -5,9 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from p2pmods.base.errors import PeerError
-from p2pmods.mesh.links.pool import Links
-from p2pmods.protocol.membership.messages import CatchUp, NewSecret, Rotate
+from p2pmods.base.errors import PeerError, UserError
 from p2pmods.protocol.transfer.messages import GetVersions
 from tests.mesh.private_modules import LIB, fetch_statuses
 from tests.mesh.private_swarms import wait_members
@@ -46,15 +44,12 @@ async def test_private_module_of_a_ci_job_needs_a_go_sum_hash(world, cluster, co
     assert (await ann.file(LIB, "zip")).status_code != 200, "the copy is only for commands that have its hash"
 
 
-async def test_removed_machine_cannot_use_its_open_links_even_before_the_new_secret_arrives(cluster, monkeypatch):
+async def test_removed_machine_cannot_use_its_open_links_even_to_a_member_with_the_old_secret(cluster, monkeypatch):
     ann, bob, eve, _ = await create(cluster, "bob", "eve", patterns="corp.example")
     links = team_mesh(eve).links
-    request = Links.request
 
-    async def lose_secrets(pool, node, message, **options):
-        if isinstance(message, Rotate | NewSecret | CatchUp):
-            raise PeerError(node, "timed out")
-        return await request(pool, node, message, **options)
+    async def fail_to_save(*_arguments):
+        raise UserError("cannot write swarms.json: no space left on device")
 
     async def list_versions(member):
         response = await links.request(member.node_id, GetVersions(LIB.path), deadline=trio.current_time() + TIMEOUT)
@@ -62,7 +57,7 @@ async def test_removed_machine_cannot_use_its_open_links_even_before_the_new_sec
 
     for member in (ann, bob):
         await list_versions(member)
-    monkeypatch.setattr(Links, "request", lose_secrets)
+    monkeypatch.setattr(bob.node.swarms.rotation, "follow", fail_to_save)
     await remove(ann, "eve")
     await wait_until(lambda: eve.node_id in sync(bob).document.saved.removed)
     for member in (ann, bob):

@@ -35,7 +35,6 @@ from tests.mesh.hostile_peer import never_responding, sending
 from tests.mesh.limits import QUICK_FAILURE
 from tests.mesh.linked_nodes import start_pair
 from tests.polling import wait_until
-from tests.proxy.limits import QUICK_RETRIES
 from tests.sessions import check, command, go_sum
 from tests.store.module_caches import fill_module_cache
 from tests.world import WIDGET, Cluster, World, quick_zip, wait_until_connected, zip_h1
@@ -349,10 +348,9 @@ def test_largest_query_fits_and_a_larger_one_is_rejected() -> None:
         WhichByHash((longest,) * (MAX_QUERIED_FILES + 1))
 
 
-@pytest.mark.limits(upstream=QUICK_RETRIES)
 async def test_teammate_that_sends_other_content_is_banned_as_a_provider(pair: HostilePair) -> None:
     pair.world.publish(recorded=False)
-    pair.world.upstream.fault("", faults.status(500))
+    pair.world.upstream.remove(WIDGET)
     wrong = quick_zip(WIDGET, {"widget.go": b"package tampered\n"})
     pair.eve.links.on(GetByHash, sending(FileHead(None, None), wrong))
     get = await command(pair.ann, go_sum(pair.world))
