@@ -10,6 +10,7 @@ import shutil
 import signal
 import sys
 import time
+from itertools import islice
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
 
 TESTS: Final = Path(__file__).parent
 QUICK: Final = ("config", "go", "protocol", "test_architecture.py", "test_docs.py")
+SLOW_MARK: Final = re.compile(rb"mark\.slow\b|with_git")
 SLOW_FILE: Final = re.compile(rb"^pytestmark = (\[\s*)?pytest\.mark\.slow\b", re.MULTILINE)
 # These set limits without the `limits` marker.
 SHORT_TIMEOUTS: Final = ("base/httpd/", "sources/sumdb_client/", "sources/upstream/")
@@ -238,25 +240,46 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Do not import a file whose tests would all be left out as slow. Every worker would spend seconds on those."""
-    if not config.option.markexpr.startswith("not slow and") or not collection_path.match("test_*.py"):
+    """Do not import a file whose tests would all be left out. Every worker would spend seconds on those."""
+    if not collection_path.match("test_*.py"):
         return None
-    return True if SLOW_FILE.search(collection_path.read_bytes()) else None
+    selection = config.option.markexpr
+    if selection.startswith("not slow and") and SLOW_FILE.search(collection_path.read_bytes()):
+        return True
+    if selection.startswith("slow and") and not SLOW_MARK.search(collection_path.read_bytes()):
+        return True
+    return None
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Add the markers that follow from others, and order the tests."""
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None]:
+    """Add the markers that follow from others, and order the tests that are then selected."""
+    for file in {item.path for item in items if item.get_closest_marker("slow")}:
+        assert SLOW_MARK.search(file.read_bytes()), f"extend SLOW_MARK, or the gate skips the slow tests of {file}"
     for item in items:
         folder = item.path.relative_to(TESTS).parts[0]
         if folder in QUICK and not any(map(item.get_closest_marker, ("go", "slow"))):
             item.add_marker(pytest.mark.quick)
         for mark in item.iter_markers("posix" if os.name == "nt" else "windows"):
             item.add_marker(pytest.mark.skip(reason=f"{mark.name} only: {mark.args[0]}"))
+    yield
     if (seed := config.getoption("shuffle")) is not None:
         items.sort(key=lambda item: _shuffled_position(item, seed))
     else:
-        items.sort(key=lambda item: item.get_closest_marker("waits") is None)
+        items[:] = _spread_waiting_tests(items, getattr(config, "workerinput", {}).get("workercount", 1))
+
+
+def _spread_waiting_tests(items: list[pytest.Item], workers: int) -> list[pytest.Item]:
+    """Let each worker begin with a part of the tests that wait. xdist gives each one an equal slice of the list."""
+    waiting = [item for item in items if item.get_closest_marker("waits")]
+    others = (item for item in items if item not in waiting)
+    ordered: list[pytest.Item] = []
+    for worker in range(workers):
+        size = (len(items) - len(ordered)) // (workers - worker)
+        first = waiting[worker::workers]
+        ordered += first
+        ordered += islice(others, max(size - len(first), 0))
+    return ordered
 
 
 def _shuffled_position(item: pytest.Item, seed: int) -> tuple[float, float]:
