@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.concurrency.supervision import supervised
 from p2pmods.base.errors import StoreError
@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.mesh.discovery.interfaces import Interface
     from p2pmods.node.build_core import CoreParts, NodeContext
+
+_INTERNAL_KINDS: Final = (InterfaceKind.LOOPBACK, InterfaceKind.BRIDGE, InterfaceKind.CONTAINER)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,6 +103,12 @@ class _InterfaceFilter:
 
     def on_change(self) -> None:
         before = self._interfaces
-        self._interfaces = [found for found in read_interfaces() if found.is_used or found.kind is InterfaceKind.VPN]
+        interfaces = read_interfaces()
+        self._upstream.record_interfaces(has_network=any(map(_leads_outside, interfaces)))
+        self._interfaces = [found for found in interfaces if found.is_used or found.kind is InterfaceKind.VPN]
         if self._interfaces != before:
             self._upstream.network_changed()
+
+
+def _leads_outside(interface: Interface) -> bool:
+    return interface.kind not in _INTERNAL_KINDS and not all(address.is_link_local for address in interface.addresses)

@@ -1,10 +1,14 @@
 """A node counts the commands that it served during an outage."""
 
+from ipaddress import ip_interface
+
 import pytest
 import trio
 
 from p2pmods.builds.sessions.session_stats import SessionStats
 from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.mesh.discovery.interfaces import Interface, InterfaceKind
+from p2pmods.node import build_upstream
 from p2pmods.proxy.ingest.fetch_result import FetchResult
 from p2pmods.store.trust.evidence import SourceKind
 from p2pmods.testing.upstream import FakeUpstream
@@ -52,6 +56,20 @@ async def test_only_a_command_that_got_everything_during_an_outage_counts(world)
             status = await node.status()
             assert status["upstream"]["has_worked"] == has_worked
             assert status["last_30_days"]["outage_commands"] == 1
+
+
+@pytest.mark.parametrize("is_remote", [True, False])
+async def test_a_remote_source_is_down_while_the_machine_has_no_network(world, monkeypatch, is_remote):
+    async with world.node(upstream="https://proxy.invalid" if is_remote else world.upstream.url) as node:
+        for kind, address, is_connected in (
+            (InterfaceKind.BRIDGE, "172.17.0.1/16", False),
+            (InterfaceKind.MOBILE, "10.1.2.3/24", True),
+            (InterfaceKind.WIFI, "fe80::1/64", False),
+        ):
+            interfaces = [Interface("if0", 1, kind, (ip_interface(address),), kind.is_lan)]
+            monkeypatch.setattr(build_upstream, "read_interfaces", interfaces.copy)
+            build_upstream._InterfaceFilter(node.node.upstream).on_change()
+            assert node.node.upstream.is_source_down(WIDGET.path) == (is_remote and not is_connected)
 
 
 async def test_a_command_that_is_interrupted_while_it_waits_does_not_count():

@@ -340,7 +340,7 @@ class ModuleProxyApi:
         session = access.session
         if access.is_container or not access.is_remote:
             self._used_files.record_file(session, result)
-        if session is not None and self._upstream.reachability.has_outage:
+        if session is not None and (self._upstream.reachability.has_outage or not self._upstream.has_network):
             session.stats.record_during_outage(result)
         in_advance = session is not None and session.is_in_advance
         origin = self._store.savings.count_use(result.key, result.source, result.size, in_advance=in_advance)

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from urllib.parse import urlsplit
 
 import structlog
 import trio
@@ -25,6 +26,7 @@ from p2pmods.base.concurrency.request_context import current_context, fail_fast,
 from p2pmods.base.concurrency.waiting_clients import record_personal_failure
 from p2pmods.base.errors import NotFound, Refused, SourceError
 from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.config.values import is_loopback_host
 from p2pmods.go.gomod.module import FileKey, FileKind, escape_path, escape_version, unescape_path
 from p2pmods.sources.upstream.blocked_versions import Availability, PolicyClient
 from p2pmods.sources.upstream.errors import (
@@ -140,6 +142,7 @@ class Upstream:
         self.lookup_pacer = client.lookup_pacer
         self._vcs = vcs
         self.reachability = reachability
+        self.has_network = True  # whether the machine had one at its last change; only the statistics use this
         self._degraded_until = -math.inf
         # The trio time at which each recent download ended, or infinity while it is in progress.
         self._finished_at: BoundedDict[FileKey, float] = BoundedDict(MAX_RECENT_FILES)
@@ -327,10 +330,15 @@ class Upstream:
             return UpstreamState.UNKNOWN
         return UpstreamState.UP if 0 <= time.time() - last_success <= CONFIRMATION_TTL else UpstreamState.UNKNOWN
 
+    def record_interfaces(self, *, has_network: bool) -> None:
+        self.has_network = has_network
+
     def is_source_down(self, path: str) -> bool:
-        """Return whether the proxy or the Git host of module `path` has been tried, and is unreachable."""
+        """Return whether the proxy or the Git host of module `path` is known to be unreachable."""
         route = self._privacy.route(path)
         url = route.upstream[0].url if route.uses_proxies and route.upstream else None
+        if not self.has_network and (url is None or _is_remote(url)):
+            return True
         if url is None:
             return path.partition("/")[0] in self.reachability.hosts_in_outage()
         return self._client.is_in_outage(url) and self.state is UpstreamState.UNREACHABLE
@@ -456,7 +464,7 @@ class Upstream:
 
     def _has_fallback(self, step: ProxyStep) -> bool:
         """Return whether another entry is tried after any failure of `step`."""
-        return step.fall_through_any and step != self._clients.steps[-1]
+        return step.fall_through_any and step not in self._clients.steps[-1:]
 
     def _source(self, step: ProxyStep | None) -> Source:
         """Return the `Source` of a file that just arrived from `step`, or from version control if `step` is None."""
@@ -523,3 +531,8 @@ async def _run_accept(accept: Callable[[Source], Awaitable[T]], source: Source) 
         raise UpstreamRefused(error.source, error.reason, advice=error.advice) from error
     except SourceError as error:
         raise UpstreamUnavailable(error.source, error.reason) from error
+
+
+def _is_remote(url: str) -> bool:
+    host = urlsplit(url).hostname
+    return host is not None and not is_loopback_host(host)
