@@ -111,6 +111,7 @@ def default_sources(search: Search) -> SourceTable:
     yield _source(search.metadata_cache, is_fail_fast=True, head_start=search.limits.upstream_head_start)
     yield _source(search.providers_before_bucket)
     yield _source(search.bucket_metadata)
+    # If the home grants the lease for a zip, this source downloads it from the bucket or the upstream itself.
     yield _source(search.home, is_fail_fast=True, head_start=search.home_head_start)
     yield _source(search.bucket, head_start=search.home_head_start)
     yield _source(search.upstream, is_fail_fast=True, head_start=search.limits.upstream_head_start)

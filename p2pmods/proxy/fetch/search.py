@@ -153,6 +153,7 @@ class Search:
         self._h1 = request.h1
         self._is_zip = key.kind is FileKind.ZIP
         # How long `home` may hold up `providers` while it waits for the upstream. A claim has its own deadline.
+        # This is unrelated to the hedge in `peers/head_start.py`, which applies to zips too.
         self.home_head_start = math.inf if self._is_zip else self.limits.upstream_head_start
         self._shared_key = key, client_env_for(key.module.path), is_command_offline()
         self._result: SharedWork[FetchResult | None] = SharedWork(current_waiters())
@@ -575,7 +576,8 @@ class Search:
     ) -> FetchResult | SourceError:
         """Download the file from the upstream.
 
-        A zip is written to `spool`, through `incoming` if peers are streaming it.
+        A zip is written to `spool`, through `incoming` if peers are streaming it. Only a shared private module
+        needs `h1`; see `Ingester.ingest_zip`.
         """
         sources, key = self._sources, self._key
         sources.prover.on_fetch_started(key)

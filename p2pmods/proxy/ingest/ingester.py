@@ -5,7 +5,7 @@ source, a file therefore goes through the same steps:
 
 1. Check. Parse the metadata file or read the whole zip, and compute its hashes. The result is a `CheckedFile`.
 2. Look up. Get the expected hash from the checksum database (`prover.py`).
-3. Admit. Compare the hashes with `trust.verified_files.admit`. The result is a `VerifiedFile`, the only type that the
+3. Admit. Compare the hashes with `file_verification.admit`. The result is a `VerifiedFile`, the only type that the
    store accepts; its `proven` is false if the database's hash was not available. A file that has no expected hash
    must also agree with the version's stored manifest, if there is one (`private_module_verifier.py`).
 4. Commit. Queue the file for the store (`write_behind.py`) and return it to the caller at once.
@@ -132,7 +132,11 @@ class Ingester:
     async def ingest_zip(
         self, key: FileKey, content: TempFile | bytes, source: Source, h1: str | None = None
     ) -> FetchResult:
-        """Verify and store a zip. `h1` is its hash in the requesting command's go.sum, if known."""
+        """Verify and store a zip.
+
+        `h1` is its hash in the requesting command's go.sum, if known. It is not enforced here: it only lets that
+        command have a zip that conflicts with a manifest.
+        """
         return await self.ingest_checked(await self._check_zip(key, content, source), content, source, h1)
 
     async def ingest_pinned(

@@ -61,7 +61,10 @@ class CheckedFile:
 
 @dataclass(frozen=True, slots=True)
 class VerifiedFile:
-    """A CheckedFile that `admit` accepted, with the evidence for it. It may be committed to the store."""
+    """A CheckedFile that `admit` accepted, and that may be committed to the store.
+
+    `evidence` is empty if the file comes from a trusted source, such as the upstream, and has no proof yet.
+    """
 
     file: CheckedFile
     source: Source

@@ -82,9 +82,9 @@ class ClaimChain:
         result: FetchResult
         try:
             if nearby:
-                result, _ = await self.nursery.start(self._claim, nearby, ())
+                result, _ = await self.nursery.start(self._hold_claim, nearby, ())
             else:
-                result, _ = await self._download((), ExitStack())
+                result, _ = await self._download_for_swarm((), ExitStack())
         except SourceError as error:
             return error
         return result
@@ -101,7 +101,7 @@ class ClaimChain:
             self._passed_over.add(node)
         return is_avoided
 
-    async def _claim(
+    async def _hold_claim(
         self, meshes: Sequence[Mesh], earlier: Sequence[HeldLease], *, task_status: trio.TaskStatus[Obtained]
     ) -> None:
         """Claim the zip in the first of `meshes` while holding the `earlier` leases, and pass it to `task_status`.
@@ -134,7 +134,9 @@ class ClaimChain:
                     if isinstance(source, GoUpstream):
                         own = [] if source.owned_lease is None else [HeldLease(mesh, claim, source.owned_lease)]
                         result, incoming = await (
-                            self._pass_on(later, earlier, own) if later else self._download([*earlier, *own], sharing)
+                            self._pass_on(later, earlier, own)
+                            if later
+                            else self._download_for_swarm([*earlier, *own], sharing)
                         )
                     else:
                         self.on_peer_source()
@@ -180,10 +182,10 @@ class ClaimChain:
             for held in own:
                 waiting.enter_context(held.mesh.incoming_files.expect(self.key, held.lease.terms.token))
             _keep_peers_waiting(own)
-            obtained: Obtained = await self.nursery.start(self._claim, meshes, [*earlier, *own])
+            obtained: Obtained = await self.nursery.start(self._hold_claim, meshes, [*earlier, *own])
             return obtained
 
-    async def _download(self, leases: Sequence[HeldLease], sharing: ExitStack) -> Obtained:
+    async def _download_for_swarm(self, leases: Sequence[HeldLease], sharing: ExitStack) -> Obtained:
         """Download the zip for the whole swarm, so that the LAN reads only one copy from the bucket too."""
         await self.contest.yield_to_hedge()
         if (error := self.upstream_error()) is not None:

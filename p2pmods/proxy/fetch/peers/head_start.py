@@ -56,7 +56,7 @@ class Contest:
     """
 
     link: LinkEstimate
-    is_in_room: Callable[[], bool] = bool
+    is_in_room: Callable[[], bool] = lambda: False  # see `PeerActivity.is_room`
     timeout: float = math.inf
     # While a peer waits for its upstream, this returns whether that peer is responsive.
     excuse: Callable[[], bool] | None = None
@@ -166,12 +166,15 @@ class HeadStart:
                     waiting.cancel()
             return outcome
 
-        async def from_upstream() -> T | SourceError | None:
+        async def hedge_when_due() -> T | SourceError | None:
             with waiting:
                 return await self._hedge_when_due(contest, hedge)
             return None
 
-        attempts = Attempt(from_upstream, 0, PolicyRefusal), Attempt(from_peers, final_errors=PolicyRefusal)
+        attempts = (
+            Attempt(hedge_when_due, head_start=0, final_errors=PolicyRefusal),
+            Attempt(from_peers, final_errors=PolicyRefusal),
+        )
         self._contests.add(contest)
         try:
             return await race_outcomes(attempts, SourceError)
