@@ -131,6 +131,7 @@ CASES: Final = {
     "build-50": _BUILD,
     "build-20": replace(_BUILD, round_trip=20),
     "build-team": replace(_BUILD, teammate=Teammate.HEALTHY),
+    "compile": replace(_BUILD, steps=(Step("go build -o /dev/null ./cmd/caddy"),)),
     "download": replace(_BUILD, steps=(Step("go mod download"),)),
     "load": _LOAD,
     "load-team": replace(_LOAD, teammate=Teammate.IDLE),
