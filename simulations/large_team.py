@@ -121,7 +121,7 @@ class Member:
         self._handlers: dict[type, Any] = {}
         self.on = self._handlers.__setitem__
         self.handler_for = self._handlers.get
-        self.is_team_module = self.is_serving_over = lambda _: True
+        self.is_team_module = self.is_serving_over = self.may_send = lambda _: True
         this: Any = self
         bans = PeerBans(node_id, self.linked)
         self.holders = Holders(

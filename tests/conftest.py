@@ -33,6 +33,7 @@ from p2pmods.proxy.fetch.prefetch import Prefetcher
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.vcs.client import VersionControl
 from tests.clocks import IdleClock
+from tests.leaks import LeakWatch
 from tests.polling import TIMEOUT
 from tests.world import World, limits_of, open_world
 
@@ -210,6 +211,14 @@ def _fail_on_internal_errors(request: pytest.FixtureRequest, monkeypatch: pytest
 def internal_errors(_fail_on_internal_errors: list[str]) -> list[str]:
     """The internal errors that p2pmods has logged in this process. Using this fixture allows them."""
     return _fail_on_internal_errors
+
+
+@pytest.fixture(autouse=True)
+def leaks(monkeypatch: pytest.MonkeyPatch) -> Iterator[LeakWatch]:
+    """Fail the test if a node sends a private module path to a recipient that must not see it."""
+    watch = LeakWatch(monkeypatch)
+    yield watch
+    watch.assert_none()
 
 
 @pytest.fixture(autouse=True)

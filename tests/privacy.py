@@ -10,6 +10,11 @@ from p2pmods.go.gomod.goproxy import parse_goproxy
 from p2pmods.go.gomod.patterns import Patterns
 
 
+def allow_all(*_, **__) -> bool:
+    """The clearance of a client whose test has no private paths."""
+    return True
+
+
 class FixedPrivacy:
     """Hides the paths that match `patterns` from every recipient."""
 

@@ -26,6 +26,7 @@ from p2pmods.sources.bucket.limits import BucketLimits
 from p2pmods.testing.modzips import CraftedEntry, craft_zip
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream
+from tests.leaks import Secrets, sending_as
 from tests.polling import wait_until
 
 if TYPE_CHECKING:
@@ -207,9 +208,10 @@ class World:
         if flags["upstream"] == self.upstream.url:
             limits = replace(limits, proofs=_PatientProofLimits(limits.proofs, self.upstream))
         async with trio.open_nursery() as nursery:
-            node: Node = await nursery.start(
-                lambda task_status: run_node(config, environ=environ, limits=limits, task_status=task_status)
-            )
+            with sending_as(Secrets(flags, environ)):
+                node: Node = await nursery.start(
+                    lambda task_status: run_node(config, environ=environ, limits=limits, task_status=task_status)
+                )
             token = (config.data / "node.json").read_text().split('"token": "')[1].split('"')[0]
             # Without verify=False, httpx would load all root certificates, even for plain HTTP.
             async with httpx.AsyncClient(base_url=node.url, trust_env=False, verify=False, timeout=120) as http:

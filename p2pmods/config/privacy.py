@@ -122,6 +122,7 @@ class PrivacyDecision(NamedTuple):
     sharing_key: object = None  # where a command may send the path, if that differs from other clients
     is_allowed: bool = True  # see `Privacy.for_project`
     is_sumdb_off: bool | None = None  # whether the command or project has GOSUMDB=off; None leaves it to the node
+    lookup_rule: Callable[[str], bool] | None = None  # see `Privacy.forwarding_lookup`
 
 
 _NO_PATTERNS: Final = PrivacyDecision()
@@ -135,6 +136,12 @@ class _Reading(NamedTuple):
     upstream: UpstreamChoice
     is_sumdb_off: bool
 
+    def sends_private_path(self, path: str, url: str) -> bool:
+        """Return whether these settings call `path` private, and still send it to the proxy at `url`."""
+        steps, is_trusted = self.upstream
+        is_for_proxies = self.lists[0].hides(path) and not self.lists[0].no_proxy.matches(path)
+        return is_for_proxies and is_trusted and any(step.url == url for step in steps)
+
 
 class Privacy:
     """The current privacy rules, which must be consulted before any module path leaves this machine.
@@ -142,6 +149,8 @@ class Privacy:
     Each recipient has its own question: `may_tell_peers`, `may_ask_proxy` and `may_ask_sumdb`. For the paths in
     `shared`, every answer is no, except that a proxy may be asked if Go's settings call a path private and still
     send it to that proxy. `private` matches the paths in the `private` list.
+
+    Callers ask in order to choose a route. The clients ask again as they send; see the `clearance.py` next to each.
     """
 
     def __init__(
@@ -181,6 +190,7 @@ class Privacy:
         # `go` may be a wrapper script that reports settings that differ from Go's env files.
         self._startup_lists = () if self._merge_go_values(readings[0]) == self._settings else (self._settings,)
         self._reading = self._read(readings)
+        self._former_reading = self._reading  # the last one that had another upstream
         # The remembered lists and the node's own, ordered by when they were last in use.
         self._history = (*self._remembered, self._reading.lists[0])
         self._write_lock = threading.Lock()
@@ -213,6 +223,11 @@ class Privacy:
         if not decision.is_sumdb_off:
             return nullcontext()
         return _applying(PrivacyDecision(path, sharing_key=decision.sharing_key, is_sumdb_off=True))
+
+    def forwarding_lookup(self, path: str, rule: Callable[[str], bool]) -> AbstractContextManager[None]:
+        """Return a context for a client's own lookup of `path`, in which `rule` replaces `may_ask_sumdb`."""
+        decision = _decision_for(path)
+        return _applying(decision._replace(path=path, lookup_rule=rule, sharing_key=(decision.sharing_key, rule)))
 
     def for_project(self, project_lists: Iterable[PrivateLists], path: str) -> PrivacyDecision:
         """Return the decision for background work on `path` on behalf of a project that has `project_lists`.
@@ -248,6 +263,16 @@ class Privacy:
         """Return whether `path` may be sent to the proxies in GOPROXY."""
         return self.route(path).uses_proxies
 
+    def may_send_to_proxy(self, path: str, url: str) -> bool:
+        """Return whether `path` may be sent to the proxy at `url`.
+
+        A request keeps its proxies when GOPROXY changes, unless its path has become private since they were chosen.
+        """
+        route = self.route(path)
+        if any(step.url == url for step in route.upstream):
+            return route.uses_proxies
+        return self.counts_as_public(path) or self._former_reading.sends_private_path(path, url)
+
     def route(self, path: str) -> Route:
         """Return where to request `path`. Use no other upstream for the request, since the settings may change."""
         reading = self._current()
@@ -277,6 +302,11 @@ class Privacy:
         if any(lists.no_sumdb.matches(path) for lists in _decision_for(path).project_lists):
             return False
         return self.may_forward_remote_lookup(path) and not self.is_unchecked(path)
+
+    def may_send_lookup(self, path: str) -> bool:
+        """Return whether the calling task may look up `path`, for the node itself or in `forwarding_lookup`."""
+        rule = _decision_for(path).lookup_rule or self.may_ask_sumdb
+        return rule(path)
 
     def may_forward_remote_lookup(self, path: str) -> bool:
         """Return whether a remote client's lookup may be sent. The request shows that its GOSUMDB is not off."""
@@ -518,6 +548,8 @@ class Privacy:
             if reading.lists[0] != before.lists[0]:
                 log.info("private patterns changed in Go's settings", private=str(reading.lists[0].private) or "none")
                 self._move_to_end(reading.lists[:1])
+            if reading.upstream != before.upstream:
+                self._former_reading = before
             self._reading = reading
         return reading
 

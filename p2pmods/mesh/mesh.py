@@ -107,6 +107,7 @@ class Mesh:
         rules = LinkRules(
             is_welcome=self.policy.access.is_welcome,
             trial=self.policy.access.trial,
+            may_send=self.policy.may_send,
             is_tunnel=lambda host: not self.policy.is_public and host in self.local_addresses.vpn_addresses,
             # A cycle: the membership sends its messages over the links.
             may_dial=lambda endpoint: membership.address_check.may_dial(endpoint),

@@ -7,8 +7,28 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from p2pmods.base.concurrency.request_context import is_for_guest
+from p2pmods.base.errors import MalformedData
 from p2pmods.config.network_policy import NetworkPolicy, Purpose
 from p2pmods.go.gomod.module import FileKind
+from p2pmods.mesh.links.clearance import module_paths
+from p2pmods.mesh.messages import WithdrawalReport
+from p2pmods.protocol.buildcache import AttestationConflict
+from p2pmods.protocol.directory.messages import ForwardToHome
+from p2pmods.protocol.transfer.messages import (
+    Follow,
+    GetByHash,
+    GetCopiedManifest,
+    GetFile,
+    GetManifest,
+    GetPieces,
+    GetUnsigned,
+    GetVersions,
+    ManifestConflict,
+    WhichByHash,
+)
+from p2pmods.protocol.transfer.survey_messages import Survey
+from p2pmods.protocol.wire.codec import decode
 from p2pmods.store.trust.evidence import SumdbProof
 
 if TYPE_CHECKING:
@@ -17,6 +37,22 @@ if TYPE_CHECKING:
     from p2pmods.config.privacy import Privacy
     from p2pmods.mesh.links.pool import Trial
     from p2pmods.store.types import StoredFile
+
+# The only messages that may name a team's private modules.
+_TEAM_MESSAGES: Final = (
+    AttestationConflict,
+    Follow,
+    GetByHash,
+    GetCopiedManifest,
+    GetFile,
+    GetManifest,
+    GetPieces,
+    GetUnsigned,
+    GetVersions,
+    ManifestConflict,
+    WhichByHash,
+    WithdrawalReport,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -93,6 +129,21 @@ class SharingPolicy:
     def is_uploading_over(self, local_host: str) -> bool:
         """Return whether the node is uploading over links whose local address is `local_host`."""
         return self.is_uploading and local_host not in self.vpn_addresses
+
+    def may_send(self, message: object) -> bool:
+        """Return whether peers may see every module path in `message`. The links ask this as they send it."""
+        if isinstance(message, ForwardToHome):
+            return self._may_send_encoded(message.request)
+        if isinstance(message, Survey):
+            return all(map(self._may_send_encoded, message.requests))
+        is_for_team = isinstance(message, _TEAM_MESSAGES) and not is_for_guest()
+        return all(map(self.may_ask if is_for_team else self.may_look_up, module_paths(message)))
+
+    def _may_send_encoded(self, data: bytes) -> bool:
+        try:
+            return self.may_send(decode(data))
+        except MalformedData:
+            return False
 
     def may_ask(self, path: str) -> bool:
         """Return whether peers may see this module path."""

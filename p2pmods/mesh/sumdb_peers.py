@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.errors import PeerError, PeerTimeout
+from p2pmods.mesh.links.clearance import MessageWithheld
 from p2pmods.protocol.wire.sumdb_messages import (
     AskHead,
     AskRecord,
@@ -64,6 +65,8 @@ class SumdbPeers:
         """Return the peer's response. Raise PeerTimeout if the request fails for any reason."""
         try:
             return await self._links.ask(node_id, request, REQUEST_TIMEOUT)
+        except MessageWithheld:
+            return NotHeld()
         except PeerError as error:
             raise PeerTimeout(node_id, error.reason) from error
 

@@ -65,7 +65,7 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
     cleanup.callback(core.swarms.close)
     upstream = build_upstream(context, core)
     cleanup.callback(upstream.proxy.close)
-    bucket, reader = build_bucket(context)
+    bucket, reader = build_bucket(context, core.privacy)
     sumdb = build_sumdb(context, core, upstream, reader)
     # Two more: eviction spares what replication has copied, and a manifest must match the files just fetched.
     ingest: IngestParts = build_ingest(

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 import structlog
 
+from p2pmods.sources.bucket.clearance import may_send_key
 from p2pmods.sources.bucket.client import Bucket
 from p2pmods.sources.bucket.reader import BucketReader
 
 if TYPE_CHECKING:
+    from p2pmods.config.privacy import Privacy
     from p2pmods.node.build_core import NodeContext
 
 log = structlog.get_logger()
 
 
-def build_bucket(context: NodeContext) -> tuple[Bucket, BucketReader] | tuple[None, None]:
+def build_bucket(context: NodeContext, privacy: Privacy) -> tuple[Bucket, BucketReader] | tuple[None, None]:
     """Build the client and the reader for builds, which sends a first request in the background. Raises UserError."""
     config = context.config
     if config.bucket is None:
@@ -24,7 +27,8 @@ def build_bucket(context: NodeContext) -> tuple[Bucket, BucketReader] | tuple[No
         log.warning(
             "the checksum database is off, so public modules in the bucket cannot be verified and are not used"
         )
-    bucket = Bucket(config.bucket, context.limits.bucket, may_create=config.writes_to_bucket)
+    may_send = partial(may_send_key, privacy, allows_private=config.bucket_private)
+    bucket = Bucket(config.bucket, context.limits.bucket, may_send=may_send, may_create=config.writes_to_bucket)
     reader = BucketReader(bucket, context.background)
     context.background.start_soon(reader.probe)
     return bucket, reader

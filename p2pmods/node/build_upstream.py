@@ -14,6 +14,7 @@ from p2pmods.mesh.discovery.interfaces import InterfaceKind, read_interfaces
 from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.node.health import CheckedClock
 from p2pmods.proxy.maintenance.disk_limit import limit_in_bytes
+from p2pmods.sources.upstream.clearance import may_request
 from p2pmods.sources.upstream.goproxy_list import Upstream
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
@@ -54,6 +55,7 @@ def build_upstream(context: NodeContext, core: CoreParts) -> UpstreamParts:
     proxy = ProxyClient(
         reachability,
         limits=context.limits.upstream,
+        clearance=partial(may_request, core.privacy),
         environ=environ,
         goauth=partial(core.go_settings.get, "GOAUTH"),
         public_peers=core.swarms.may_serve_strangers,

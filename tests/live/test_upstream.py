@@ -14,7 +14,7 @@ from p2pmods.sources.upstream.limits import UpstreamLimits
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.sink import BytesSink
-from tests.privacy import FixedPrivacy
+from tests.privacy import FixedPrivacy, allow_all
 from tests.sources.upstream.world import accept_any
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ async def upstream() -> AsyncIterator[Upstream]:
         pytest.skip("no go command")
     goproxy = (await trio.run_process([go, "env", "GOPROXY"], capture_stdout=True)).stdout.decode().strip()
     reachability = HostReachability()
-    client = ProxyClient(reachability, limits=UpstreamLimits())
+    client = ProxyClient(reachability, clearance=allow_all, limits=UpstreamLimits())
     yield Upstream(FixedPrivacy(goproxy=goproxy), client=client, vcs=None, reachability=reachability)
     client.close()
 

@@ -10,6 +10,7 @@ import trio
 from p2pmods.base.errors import PeerRefused
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.limits import MeshLimits
+from p2pmods.mesh.links.clearance import passing_on
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.protocol.directory.messages import ForwardToHome, LeafAdvert, Lookup, Replicate
 from p2pmods.protocol.directory.rendezvous import homes
@@ -155,7 +156,7 @@ async def test_director_forwards_only_directory_requests(cluster, directors):
     leo = await start_leaf(cluster, "leo", directors)
     via, home = view(leo).via_directors[:2]
     for request in (b"", b"\xc1", encode(Replicate(())), encode(ForwardToHome("a" * 52, b""))):
-        with pytest.raises(PeerRefused, match="not a directory request"):
+        with passing_on(), pytest.raises(PeerRefused, match="not a directory request"):
             await leo.node.mesh.links.request(via, ForwardToHome(home, request), deadline=trio.current_time() + 20)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
+from unittest.mock import patch
 
 import msgpack
 import pytest
@@ -242,8 +243,8 @@ async def test_out_of_bounds_message_reaches_no_handler(pair: HostilePair) -> No
         await pair.eve.ask(pair.ann, AskRecord(pair.world.log.name, "example.org/a", "v1.0.0", 0, 8))
         link = pair.eve.links.table.find(pair.ann.node.node_id)
         assert link is not None
-        with pytest.raises(PeerError):
-            await link.request(msgpack.packb(fields), deadline=trio.current_time() + 10)
+        with patch.object(link, "encode", msgpack.packb), pytest.raises(PeerError):
+            await link.request(fields, deadline=trio.current_time() + 10)
     assert pair.mesh.sender.statistics().files == 0
     await pair.check_served_from_upstream(pair.next_version())
 

@@ -18,7 +18,7 @@ from p2pmods.base.concurrency.supervision import open_tasks
 from p2pmods.base.errors import PeerError
 from p2pmods.base.util.token_bucket import PeerRateLimiter
 from p2pmods.config.network_policy import Purpose
-from p2pmods.protocol.buildcache import STDLIB, AttestationConflict, sign_attestations
+from p2pmods.protocol.buildcache import AttestationConflict, sign_attestations
 from p2pmods.protocol.wire.codec import evolve
 from p2pmods.proxy.alarms.kinds import build_conflict_id, conflicting_builders
 
@@ -121,14 +121,9 @@ class ConflictHandler:
                         )
             await self._evict()
             await trio.to_thread.run_sync(self._alarms.attestation_conflict, conflict, files)
-        paths = [
-            attestation.compiled.module.partition("@")[0]
-            for attestation in both
-            if attestation.compiled.module != STDLIB
-        ]
         async with open_tasks() as tasks:
             for teammate in teammates.values():
-                if teammate.node != peer and all(map(teammate.mesh.policy.may_ask, paths)):
+                if teammate.node != peer:
                     tasks.start_soon(teammate.mesh.links.notify, teammate.node, conflict)
 
     async def _collect_evidence(

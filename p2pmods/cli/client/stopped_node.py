@@ -162,6 +162,7 @@ class _DirectoryState:
 
     def _open_upstream(self, config: Config) -> Upstream:
         """Return a client for the proxies in GOPROXY. The imports are late, because only `clean` needs them."""
+        from p2pmods.sources.upstream.clearance import may_request
         from p2pmods.sources.upstream.goproxy_list import Upstream
         from p2pmods.sources.upstream.limits import UpstreamLimits
         from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
@@ -169,9 +170,15 @@ class _DirectoryState:
 
         go = GoSettings(os.environ)
         reachability = HostReachability(forced=config.offline)
-        client = ProxyClient(reachability, limits=UpstreamLimits(), goauth=partial(go.get, "GOAUTH"))
+        privacy = Privacy(config, go)
+        client = ProxyClient(
+            reachability,
+            limits=UpstreamLimits(),
+            clearance=partial(may_request, privacy),
+            goauth=partial(go.get, "GOAUTH"),
+        )
         self.opened.callback(client.close)
-        return Upstream(Privacy(config, go), client=client, vcs=None, reachability=reachability)
+        return Upstream(privacy, client=client, vcs=None, reachability=reachability)
 
     def _status(self, config: Config | None, commands: StoreCommands) -> StatusReport:
         report = commands.store_status(None if config is None else limit_in_bytes(config.disk_limit, self.data))

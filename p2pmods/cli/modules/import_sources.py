@@ -136,7 +136,7 @@ class BucketSource:
     def __init__(self, url: str) -> None:
         from p2pmods.sources.bucket.client import Bucket
 
-        self._bucket = Bucket(url)
+        self._bucket = Bucket(url, may_send=lambda _key: True)  # It requests only modules that the bucket has listed.
         self.name = url
 
     async def files(self, _on_failure: OnFailure | None = None, /) -> AsyncGenerator[SourceFile]:

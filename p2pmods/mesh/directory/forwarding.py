@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.errors import MalformedData, PeerError, PeerRefused
+from p2pmods.mesh.links.clearance import passing_on
 from p2pmods.protocol.directory.messages import Claim, ForwardToHome, Lookup
 from p2pmods.protocol.transfer.messages import MAX_METADATA_BODY, GetMetadata
 from p2pmods.protocol.wire.codec import decode, encode
@@ -72,9 +73,10 @@ class DirectorForwarding:
             await call.refuse(NOT_FORWARDED, "cannot forward: not a directory request between directors")
             return
         try:
-            response = await self._links.request(
-                home, request, deadline=trio.current_time() + self._limits.metadata_timeout
-            )
+            with passing_on():
+                response = await self._links.request(
+                    home, request, deadline=trio.current_time() + self._limits.metadata_timeout
+                )
             await _copy_response(response, call)
         except PeerError as error:
             await call.refuse(NOT_FORWARDED, error.reason)

@@ -162,7 +162,8 @@ class SeedRequests:
         end = position
         for key in list(self._files)[position - self._count + len(self._files) :]:
             end += 1
-            if node in homes(key_of_file(self._swarm, key), seeds, SEEDS_PER_FILE):
+            is_its_seed = node in homes(key_of_file(self._swarm, key), seeds, SEEDS_PER_FILE)
+            if is_its_seed and self._policy.may_look_up(key.module.path):  # One private path would block the batch.
                 names.append(directory_name(key))
                 ends.append(end)
             if len(names) == MAX_REPLICATE_FILES:

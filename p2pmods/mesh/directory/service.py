@@ -7,7 +7,7 @@ files a node has.
 from __future__ import annotations
 
 import itertools
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Any, Final
 
 import structlog
@@ -17,6 +17,7 @@ from p2pmods.base.concurrency.deadlines import seconds_until
 from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.base.errors import MalformedData, P2pmodsError, PeerError
+from p2pmods.mesh.links.clearance import MessageWithheld, passing_on
 from p2pmods.protocol.directory.actions import Ask, Refuse, Reply, Tell
 from p2pmods.protocol.directory.home_selection import LINK_SETUP_TIMEOUT
 from p2pmods.protocol.directory.messages import (
@@ -263,7 +264,9 @@ class DirectoryServer:
             pending.done.set()
 
     async def _ask_other_home(self, client: DirectoryClient, ask: Ask) -> None:
-        response = await client.ask(ask)
+        is_from_peer = isinstance(ask.message, Claim) and ask.message.claimant != self._node
+        with passing_on() if is_from_peer else nullcontext():
+            response = await client.ask(ask)
         self._carry_out(self._home.answered(ask.ask_id, response, now=trio.current_time()))
         self.wake()
 
@@ -345,6 +348,8 @@ class DirectoryClient:
                 return await self._links.ask(ask.node, ask.message, seconds, not_over=self._policy.vpn_addresses)
             with self.forwarding.route(ask.node, ask.message, ask.ask_id) as route:
                 return await self._links.ask(*route, seconds)
+        except MessageWithheld:
+            return _empty_response(ask.message)
         except PeerError as error:
             log.debug("directory request failed", message=type(ask.message).__name__, reason=str(error))
             return None
@@ -385,6 +390,13 @@ class DirectoryClient:
         else:
             self.advertiser.unanswered(ask.ask_id, now=now)
         self.wake()
+
+
+def _empty_response(request: object) -> LookupReply | FetchYourself:
+    """Return a stand-in for the response to a withheld lookup or claim. Without one, the home would be banned."""
+    if isinstance(request, Lookup):
+        return LookupReply((Location((), None),) * len(request.modules), ())
+    return FetchYourself(0)
 
 
 async def _handle_legacy_grant_intent(call: PeerRequest) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import ssl
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -11,9 +12,11 @@ import trio
 
 from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.base.errors import PeerError
+from p2pmods.mesh.links.clearance import MessageWithheld, is_cleared
 from p2pmods.mesh.links.dispatch import Dispatcher
 from p2pmods.mesh.links.response import PeerResponse, RetryOnNewLink
 from p2pmods.mesh.links.tls_sockets import SecureSocket, describe_connection_error, peer_node_id
+from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.events import Broken, Event
 from p2pmods.protocol.wire.mux import Mux
 
@@ -61,6 +64,9 @@ class LinkOwner(Protocol):
 
     def opened(self, link: Link) -> None:
         """Handle a link that has become ready for requests."""
+
+    def may_send(self, message: object) -> bool:
+        """Return whether the peers may see the module paths in `message`."""
 
     def handler_for(self, message_class: type) -> Handler | None: ...
 
@@ -220,15 +226,21 @@ class Link:
         self.opened.set()
         self.ended.set()
 
+    def encode(self, message: object) -> bytes:
+        """Encode a request, notice or response that is sent at once. Raise MessageWithheld."""
+        if not is_cleared(message, self._owner.may_send):
+            raise MessageWithheld(self.peer)
+        return encode(message)
+
     # Requests to the peer
 
-    async def request(self, message: bytes, *, deadline: float) -> PeerResponse:
+    async def request(self, message: object, *, deadline: float) -> PeerResponse:
         """Send a request and return when the response head has arrived. Raise PeerError or RetryOnNewLink."""
         if not self.mux.can_request:
             await self._wait_free(deadline)
         if not self.is_live:
             raise RetryOnNewLink
-        request = self.mux.request(message, now=trio.current_time(), deadline=deadline)
+        request = self.mux.request(self.encode(message), now=trio.current_time(), deadline=deadline)
         response = self._dispatcher.expect(request)
         self.flush()
         await response.wait_head()
@@ -253,15 +265,16 @@ class Link:
         self.mux.cancel(request, now=trio.current_time())
         self.flush()
 
-    def notify(self, message: bytes) -> None:
-        """Send a notice, or drop it if the link is not usable."""
+    def notify(self, message: object) -> None:
+        """Send a notice, or drop it if it is withheld or the link is not usable."""
         self.queue_notice(message)
         self.flush()
 
-    def queue_notice(self, message: bytes) -> None:
+    def queue_notice(self, message: object) -> None:
         """Like `notify`, but leave the sending to the next `flush`."""
         if self.is_usable:
-            self.mux.notify(message)
+            with suppress(MessageWithheld):
+                self.mux.notify(self.encode(message))
 
     # Requests from the peer
 

@@ -7,8 +7,6 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import trio
 
-from p2pmods.protocol.wire.codec import encode
-
 if TYPE_CHECKING:
     from p2pmods.protocol.wire.mux import Mux
 
@@ -24,6 +22,7 @@ class RequestLink(Protocol):
     def local_host(self) -> str: ...
     @property
     def mux(self) -> Mux: ...
+    def encode(self, message: object) -> bytes: ...
     def flush(self) -> None: ...
     def consumed(self, request: int, amount: int) -> None: ...
     def cancel(self, request: int) -> None: ...
@@ -62,12 +61,12 @@ class PeerRequest:
 
     async def reply(self, message: object) -> None:
         """Send a complete response. Raise ValueError if it is too long."""
-        self._link.mux.respond(self._request, encode(message), now=trio.current_time())
+        self._link.mux.respond(self._request, self._link.encode(message), now=trio.current_time())
         await self._done()
 
     async def reply_stream(self, message: object, length: int | None = None) -> None:
         """Send a response head that announces a body of `length` bytes, or of unknown length if it is None."""
-        self._link.mux.respond_with_body(self._request, encode(message), length, now=trio.current_time())
+        self._link.mux.respond_with_body(self._request, self._link.encode(message), length, now=trio.current_time())
         self._link.flush()
         await trio.lowlevel.checkpoint()
 

@@ -19,6 +19,7 @@ from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.base.util.listeners import Listeners
 from p2pmods.mesh.links.adaptive_timeout import LATE_RESPONSE_TIMEOUT, AdaptiveTimeout
 from p2pmods.mesh.links.admission import Admission, LinkTable
+from p2pmods.mesh.links.clearance import names_no_module
 from p2pmods.mesh.links.connection import Link, OtherSecret
 from p2pmods.mesh.links.dialer import Dialer
 from p2pmods.mesh.links.response import PeerResponse, RetryOnNewLink
@@ -34,7 +35,6 @@ from p2pmods.mesh.links.tls_sockets import (
 )
 from p2pmods.protocol.identity.key import node_id as id_of_key
 from p2pmods.protocol.identity.swarm import PUBLIC
-from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.events import Code
 from p2pmods.protocol.wire.outgoing import ReceiveBudget
 
@@ -92,6 +92,7 @@ class LinkRules:
 
     is_welcome: Callable[[str], bool]  # whether a node may have a link; call `close_unwelcome` when that changes
     trial: Trial | None
+    may_send: Callable[[object], bool]  # whether the peers may see the module paths in a message
     may_dial: Callable[[Endpoint], Awaitable[bool]]  # checks an address that another node supplied
     introduce: Callable[[str], Awaitable[None]]  # has an unreachable node dial this one, or raises PeerError
     is_probed: Callable[[str], bool]  # whether failure detection finds a peer alive, so that rare pings are enough
@@ -110,6 +111,7 @@ async def _no_introductions(node_id: str) -> None:
 UNRESTRICTED: Final = LinkRules(
     is_welcome=lambda _node_id: True,
     trial=None,
+    may_send=lambda _message: True,
     may_dial=_allow_any,
     introduce=_no_introductions,
     is_probed=lambda _node_id: False,
@@ -212,16 +214,15 @@ class Links:
         `deadline` is on trio's clock and covers the whole response, including its body. The request is not sent over
         a link whose local address is in `not_over`.
 
-        Raise PeerRefused if the node refuses the request, and PeerError for other failures.
+        Raise PeerRefused if the node refuses the request or must not see it, and PeerError for other failures.
         """
-        data = encode(message)
         for _ in range(_MAX_RETRIES):
             link = self.table.find(node_id) or self._find_on_trial(node_id, message)
             link = link or await self._connect(node_id, deadline)
             if link.local_host in not_over:
                 raise PeerError(node_id, "this request is not sent over a VPN")
             try:
-                return await link.request(data, deadline=deadline)
+                return await link.request(message, deadline=deadline)
             except RetryOnNewLink:
                 await trio.lowlevel.checkpoint()
             except PeerRefused as error:
@@ -271,14 +272,13 @@ class Links:
 
     async def notify(self, node_id: str, message: object) -> None:
         """Send a notice, which has no response. Drop it if the node is unreachable."""
-        data = encode(message)
         try:
             link = self.table.find(node_id) or await self._connect(
                 node_id, trio.current_time() + self.limits.dial_timeout
             )
         except PeerError:
             return
-        link.queue_notice(data)
+        link.queue_notice(message)
         try:
             await trio.lowlevel.checkpoint()  # The notices of other tasks then share one write.
         finally:
@@ -288,7 +288,7 @@ class Links:
         """Send a notice over the existing link to this node. Drop it if there is no link."""
         link = self.table.find(node_id)
         if link is not None:
-            link.notify(encode(message))
+            link.notify(message)
 
     async def dial(self, endpoint: Endpoint | Address, *, expect: str | None = None, deadline: float) -> str:
         """Open a link to the node at `endpoint` and return its ID. Raise PeerError on failure.
@@ -386,7 +386,7 @@ class Links:
             self._key,
             listeners=(),
             addresses=lambda _node_id: [],
-            rules=rules,
+            rules=replace(rules, may_send=names_no_module),
             directory=self._directory,
             limits=self.limits,
             on_linked=on_linked,
@@ -465,6 +465,9 @@ class Links:
             self._dialer.on_inbound_link(link.peer, link)
         self._on_linked(link.peer)
         self.on_seen.notify(link.peer, link.host.removeprefix("::ffff:"))
+
+    def may_send(self, message: object) -> bool:
+        return self.rules.may_send(message)
 
     def handler_for(self, message_class: type) -> Handler | None:
         return self._handlers.get(message_class)

@@ -12,6 +12,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from contextlib import ExitStack, suppress
+from contextvars import copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -20,6 +21,7 @@ import trio
 from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.base.errors import MalformedData, PeerError, PeerRefused
+from p2pmods.mesh.links.clearance import cleared_by, passing_on
 from p2pmods.mesh.links.incoming_request import PeerRequest
 from p2pmods.protocol.transfer.messages import (
     NOT_HELD,
@@ -80,6 +82,7 @@ class _Waiting(NamedTuple):
     request: bytes
     answers: trio.MemorySendChannel[Answer]
     is_extension: bool  # An older node refuses a whole survey that has such a question.
+    is_cleared: Callable[[], bool]  # applies the private patterns of the command that has asked
 
 
 class Surveys:
@@ -105,7 +108,8 @@ class Surveys:
         if not self.is_available or not self._holders.online():
             send.close()
         else:
-            self._queue.append(_Waiting(encode(question), send, isinstance(question, GetUnsigned)))
+            is_cleared = partial(copy_context().run, self._policy.may_send, question)
+            self._queue.append(_Waiting(encode(question), send, isinstance(question, GetUnsigned), is_cleared))
             self._queued.set()
         return receive
 
@@ -140,15 +144,17 @@ class Surveys:
     async def _survey(self, batch: Sequence[_Waiting], ended: trio.Event) -> None:
         async def deliver(via: str, index: int, node: str, response: Any) -> None:
             with suppress(trio.BrokenResourceError):  # The caller has enough answers.
-                await batch[index].answers.send(Answer(node, via, response))
+                await cleared[index].answers.send(Answer(node, via, response))
 
-        survey = Survey(tuple(waiting.request for waiting in batch), forward=True)
+        cleared = [waiting for waiting in batch if waiting.is_cleared()]
+        survey = Survey(tuple(waiting.request for waiting in cleared), forward=True)
         with ExitStack() as stack:
             stack.callback(ended.set)
             for waiting in batch:
                 stack.enter_context(waiting.answers)
+            stack.enter_context(cleared_by(lambda: all(waiting.is_cleared() for waiting in cleared)))
             async with open_tasks() as tasks:
-                for node in self._holders.online() if batch else ():
+                for node in self._holders.online() if cleared else ():
                     tasks.start_soon(self._ask_member, node, survey, partial(deliver, node))
 
     async def _ask_member(self, node: str, survey: Survey, on_answer: OnAnswer) -> None:
@@ -215,8 +221,9 @@ class Surveys:
         leaves = set(self._holders.leaves() if call.message.forward else ()) - {call.peer}
         await call.reply_stream(SurveyAck())
         async with open_tasks() as tasks:
-            for leaf in leaves:
-                tasks.start_soon(self._ask_member, leaf, for_leaves, send)
+            with passing_on():
+                for leaf in leaves:
+                    tasks.start_soon(self._ask_member, leaf, for_leaves, send)
             for index, question in enumerate(questions):
                 if (handler := self._links.handler_for(type(question))) is not None:
                     tasks.start_soon(

@@ -22,6 +22,7 @@ from p2pmods.go.sumdb.tiles import parse_tile_path
 from p2pmods.node.api.module_proxy_responses import CACHE_ONE_MINUTE, NO_STORE, failure_response
 from p2pmods.protocol.wire.sumdb_messages import AskTile, TileBytes
 from p2pmods.proxy.ingest.fetch_result import CachedOnlyMiss, FetchFailed, failure_verdict
+from p2pmods.sources.upstream.errors import Withheld
 
 if TYPE_CHECKING:
     from p2pmods.builds.sessions.session import Access
@@ -109,7 +110,11 @@ class SumdbApi:
             if not is_allowed(module.path):
                 reason = f"{module.path} is private (it matches no_sumdb), so it is not looked up"
                 raise Refused(sumdb.name, reason, advice="add the module to GONOSUMDB" if access.is_remote else "")
-            response = await sumdb.lookup(module)
+            try:
+                response = await sumdb.lookup(module)  # shares a request with the node's own lookup
+            except Withheld:
+                with privacy.forwarding_lookup(module.path, is_allowed):
+                    response = await sumdb.lookup(module)
         privacy.unchecked.release([module.path])
         return _with_oldest_head(sumdb, response) if is_for_guest() else response
 

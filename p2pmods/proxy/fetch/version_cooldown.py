@@ -134,7 +134,7 @@ class Cooldown:
         growth, today = self._sumdb.growth, self._today()
         oldest = growth.first_day(0, today=today)
         with trio.move_on_after(self._limits.age_timeout):
-            if oldest is None or today <= oldest + self._days or self._privacy.is_unchecked(module.path):
+            if oldest is None or today <= oldest + self._days or not self._privacy.may_ask_sumdb(module.path):
                 return Age(await self._info_day(module))
             try:
                 record = (self._sumdb.cached_proof(module) or await self._sumdb.prove(module)).record_id

@@ -25,6 +25,7 @@ from p2pmods.go.gomod.module import FileKey, FileKind, escape_path
 from p2pmods.go.gomod.version_list import MAX_LINES, MAX_LIST, format_list
 from p2pmods.go.sumdb.note import MAX_NOTE
 from p2pmods.proxy.sharing.bucket_checksums import read_or_empty
+from p2pmods.sources.bucket.client import KeyWithheld
 from p2pmods.sources.bucket.layout import file_key, list_key, versions_prefix
 from p2pmods.store.datadir.layout import parse_names
 from p2pmods.store.files.file_proxy import synthesized_info
@@ -92,7 +93,9 @@ class FileUploader:
 
     async def has(self, key: FileKey) -> bool:
         """Return whether the bucket has the file. It is not asked about a path that it must not see."""
-        return not self._is_hidden(key.module) and await self._bucket.head(file_key(key)) is not None
+        with suppress(KeyWithheld):
+            return await self._bucket.head(file_key(key)) is not None
+        return False
 
     async def object_sizes(self, path: str) -> dict[str, int]:
         """Return the key and size of each object of the module `path`."""

@@ -55,7 +55,7 @@ class WithdrawalReports:
         if self._writer is not None:
             self._writer.wake()
         for mesh in self._meshes():
-            if mesh.policy.may_ask(module.path) and not mesh.lookups.is_alone:
+            if not mesh.lookups.is_alone:
                 self._notify(mesh, module, senders)
                 if mesh.policy.may_look_up(module.path):
                     self._nursery.start_soon(self._notify_holders, mesh, module, senders)

@@ -21,7 +21,7 @@ from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.base.errors import NotFound, Refused, SourceError, Unavailable, UserError, printable
 from p2pmods.base.system.onefile import standalone_binary
 from p2pmods.base.util.listeners import Listeners
-from p2pmods.sources.bucket.layout import alias_key
+from p2pmods.sources.bucket.layout import ALIASES_KEY, alias_key
 from p2pmods.sources.bucket.limits import BucketLimits
 from p2pmods.sources.bucket.tls_relay import TlsRelay
 from p2pmods.sources.upstream.limits import MAX_ZIP
@@ -44,7 +44,6 @@ _BATCH_SIZE: Final = 256 << 10
 _BATCH_TIME: Final = 0.05
 _WRITE_UNIT: Final = 1 << 20  # bytes of an upload for each `write_timeout`
 _PARALLEL_PARTS: Final = 2
-_ALIASES_KEY: Final = "p2pmods-aliases"  # exists once every older object has its alias
 _PART_SIZE: Final = 5 << 20  # the smallest part of a multipart upload that S3 accepts
 _PAGE_SIZE: Final = 1000
 _S3_ENDPOINT: Final = "AWS_ENDPOINT_URL_S3"
@@ -83,6 +82,10 @@ class InvalidKey(Unavailable):
     """`obstore` has ended a listing at a key such as `a//b` or `a/../b`, which it cannot skip."""
 
 
+class KeyWithheld(Unavailable):
+    """A request was not sent, because the bucket must not see its key. The bucket has not failed."""
+
+
 class _Untrusted(Unavailable):
     """`obstore` has rejected the server's certificate."""
 
@@ -99,9 +102,18 @@ class Bucket:
 
     Methods raise NotFound for a missing object, Refused if the credentials are wrong or lack a permission, and
     Unavailable for any other failure. The errors contain no secrets.
+
+    `may_send` is asked about the key of each request, in the worker thread that is about to send it.
     """
 
-    def __init__(self, url: str, limits: BucketLimits = DEFAULT_LIMITS, *, may_create: bool = False) -> None:
+    def __init__(
+        self,
+        url: str,
+        limits: BucketLimits = DEFAULT_LIMITS,
+        *,
+        may_send: Callable[[str], bool],
+        may_create: bool = False,
+    ) -> None:
         try:
             from obstore.store import from_url
         except ImportError as error:
@@ -116,6 +128,7 @@ class Bucket:
         # Called with the key of an object that failed verification, so that a writer can replace it.
         self.on_damaged: Listeners[[str]] = Listeners()
         self._from_url: Callable[..., ObjectStore] = from_url
+        self._may_send = may_send
         self._may_create = may_create
         self._endpoint = _endpoint(url)
         self._relay = TlsRelay(self._endpoint)
@@ -145,14 +158,14 @@ class Bucket:
             size, chunks = response.meta["size"], response.stream(_MIN_PROGRESS)
             return size, chunks, _next_batch(chunks) if size <= limit else b""
 
-        size, chunks, chunk = await self._read(start, timeout)
+        size, chunks, chunk = await self._read(key, start, timeout)
         if size > limit:
             raise TooLarge(BUCKET, f"{printable(key)} has {size} bytes, which exceeds the limit of {limit}")
         listener.on_response(size)
         received = len(chunk)
         while chunk and received < size:
             sink.write(chunk)
-            chunk = await self._read(lambda _: _next_batch(chunks), timeout)
+            chunk = await self._read(None, lambda _: _next_batch(chunks), timeout)
             received += len(chunk)
         if received != size:
             raise Unavailable(BUCKET, f"received {received} of the {size} bytes of {printable(key)}")
@@ -160,52 +173,65 @@ class Bucket:
 
     async def head(self, key: str) -> int | None:
         """Return an object's size in bytes, or None if it does not exist."""
+        return await self._size(key, reveals=key)
+
+    async def _size(self, key: str, *, reveals: str | None) -> int | None:
         try:
-            return await self._read(lambda store: store.head(key)["size"])
+            return await self._read(reveals, lambda store: store.head(key)["size"])
         except NotFound:
             return None
 
     async def pages(self, prefix: str = "", *, timeout: float = 0.0) -> AsyncIterator[list[ObjectInfo]]:
         """Yield the objects under `prefix`, which is a whole number of path elements, in pages and in any order."""
-        stream = await self._read(lambda store: store.list(prefix or None, chunk_size=_PAGE_SIZE), timeout)
-        while page := await self._read(lambda _: next(stream, ()), timeout):
+        stream = await self._read(prefix, lambda store: store.list(prefix or None, chunk_size=_PAGE_SIZE), timeout)
+        while page := await self._read(prefix, lambda _: next(stream, ()), timeout):
             yield [ObjectInfo(found["path"], found["size"]) for found in page]
 
     async def put(self, key: str, content: bytes | IO[bytes], size: int = 0) -> None:
         """Create or replace an object atomically. `content` may be a file of `size` bytes, which is sent in parts."""
         for name in self._names(key):
-            await self._write(partial(_put, name, content), size)
+            await self._write(key, partial(_put, name, content), size)
 
     async def delete(self, key: str) -> None:
         """Delete an object. Some stores raise NotFound if it does not exist."""
         for name in self._names(key):
-            await self._write(partial(lambda name, store: store.delete(name), name))
+            await self._write(key, partial(lambda name, store: store.delete(name), name))
 
     async def add_missing_aliases(self) -> None:
         """Copy the objects that an older release wrote without an alias. This lists the bucket once in its life."""
-        if self._lacks_aliases and await self.head(_ALIASES_KEY) is None:
+        if self._lacks_aliases and await self.head(ALIASES_KEY) is None:
             async for page in self.pages():
                 for found in page:
-                    if "+" in found.key and found.size <= MAX_ZIP and await self.head(alias_key(found.key)) is None:
-                        with suppress(NotFound):  # It has been deleted since.
-                            await self._write(partial(_copy_to_alias, found.key), found.size)
-            await self.put(_ALIASES_KEY, b"")
+                    if "+" in found.key and found.size <= MAX_ZIP:
+                        await self._add_alias(found)
+            await self.put(ALIASES_KEY, b"")
         self._lacks_aliases = False
+
+    async def _add_alias(self, found: ObjectInfo) -> None:
+        if await self._size(alias_key(found.key), reveals=None) is None:
+            with suppress(NotFound):  # It has been deleted since.
+                await self._write(None, partial(_copy_to_alias, found.key), found.size)
 
     def _names(self, key: str) -> list[str]:
         """Return the keys of an object's copies. The alias is first, so that an interrupted change is repeated."""
         return [alias_key(key), key] if self._has_aliases and "+" in key else [key]
 
-    async def _read(self, call: Callable[[ObjectStore], T], timeout: float = 0.0) -> T:
-        return await self._call(call, timeout or self.limits.read_timeout, upload_timeout=0.0)
+    async def _read(self, reveals: str | None, call: Callable[[ObjectStore], T], timeout: float = 0.0) -> T:
+        return await self._call(reveals, call, timeout or self.limits.read_timeout, upload_timeout=0.0)
 
-    async def _write(self, call: Callable[[ObjectStore], object], size: int = 0) -> None:
+    async def _write(self, reveals: str | None, call: Callable[[ObjectStore], object], size: int = 0) -> None:
         units, timeout = 1 + size // _WRITE_UNIT, self.limits.write_timeout
         request_units = 1 if units == 1 else _PARALLEL_PARTS * _PART_SIZE // _WRITE_UNIT
-        await self._call(call, timeout * units, upload_timeout=timeout * request_units)
+        await self._call(reveals, call, timeout * units, upload_timeout=timeout * request_units)
 
-    async def _call(self, call: Callable[[ObjectStore], T], timeout: float, *, upload_timeout: float) -> T:
+    async def _call(
+        self, reveals: str | None, call: Callable[[ObjectStore], T], timeout: float, *, upload_timeout: float
+    ) -> T:
+        """Run `call`, which sends the key `reveals`. That is None if the bucket itself has supplied the object."""
+
         def run() -> T:
+            if reveals is not None and not self._may_send(reveals):
+                raise KeyWithheld(BUCKET, "not used for private modules, or on behalf of guests")
             try:
                 return call(self._store(upload_timeout))
             except BaseException as error:  # A panic in Rust is not an Exception.

@@ -14,6 +14,8 @@ if TYPE_CHECKING:
     from p2pmods.go.gomod.module import FileKey
 
 ID_KEY: Final = "p2pmods-bucket-id"  # the first object that a writer creates
+ALIASES_KEY: Final = "p2pmods-aliases"  # exists once every older object has its alias
+PROBE_KEY: Final = "p2pmods-probe"  # No such object exists, and "not found" is a good answer.
 
 
 def file_key(key: FileKey) -> str:

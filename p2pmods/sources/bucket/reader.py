@@ -22,8 +22,8 @@ from p2pmods.base.concurrency.request_context import current_context, is_command
 from p2pmods.base.concurrency.waiting_clients import has_waiting_client
 from p2pmods.base.errors import MalformedData, NotFound, Refused, SourceError, Unavailable, printable
 from p2pmods.base.util.bounded_dict import BoundedDict
-from p2pmods.sources.bucket.client import BUCKET, NoPermission, TooLarge
-from p2pmods.sources.bucket.layout import ID_KEY
+from p2pmods.sources.bucket.client import BUCKET, KeyWithheld, NoPermission, TooLarge
+from p2pmods.sources.bucket.layout import ID_KEY, PROBE_KEY
 from p2pmods.sources.upstream.sink import NULL_LISTENER, BytesSink
 from p2pmods.store.trust.evidence import Source, SourceKind
 
@@ -37,7 +37,6 @@ if TYPE_CHECKING:
 
 MAX_MISSES: Final = 4096  # versions that are remembered as missing
 MAX_LISTED: Final = 500_000  # objects in one listing
-_PROBE_KEY: Final = "p2pmods-probe"  # No such object exists, and "not found" is a good answer.
 
 
 class BucketReader:
@@ -138,7 +137,7 @@ class BucketReader:
         started = trio.current_time()
         try:
             with suppress(NotFound, NoPermission, TooLarge):
-                await self._bucket.get(_PROBE_KEY, 0)
+                await self._bucket.get(PROBE_KEY, 0)
         except SourceError as error:
             self._failed(error, started)
             return False
@@ -171,7 +170,7 @@ class BucketReader:
             raise Unavailable(BUCKET, self.problem.reason, advice=self.problem.advice)
         try:
             yield self._limits.read_timeout if is_patient else self._limits.fail_fast_timeout
-        except (NotFound, TooLarge):
+        except (NotFound, TooLarge, KeyWithheld):
             raise
         except NoPermission as error:
             # This is also S3's answer for a missing object if the credentials may read but not list.
@@ -191,7 +190,7 @@ class BucketReader:
         readable_key = self._readable_key
         try:
             for key in dict.fromkeys((readable_key, ID_KEY)):  # The first may have been deleted.
-                with suppress(NoPermission, NotFound):
+                with suppress(NoPermission, NotFound, KeyWithheld):
                     with suppress(TooLarge):
                         await self._bucket.get(key, 0)
                     self.denial = None

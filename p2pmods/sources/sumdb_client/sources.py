@@ -27,7 +27,7 @@ from p2pmods.base.errors import (
 )
 from p2pmods.sources.sumdb_client.bucket_source import BucketLog
 from p2pmods.sources.sumdb_client.peer_source import PeerLog
-from p2pmods.sources.upstream.errors import Unresponsive
+from p2pmods.sources.upstream.errors import Unresponsive, Withheld
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -94,7 +94,7 @@ class LogSources:
         the upstream was only unresponsive and a client is waiting, it is instead tried again without failing fast.
         """
         tried_peers: list[str] = []
-        final = (NotFound, SumdbSecurityError)
+        final = (NotFound, SumdbSecurityError, Withheld)
         attempts = [
             # This attempt continues even if a peer wins, because later requests need to know whether the upstream is
             # reachable.

@@ -24,6 +24,7 @@ import trio
 
 from p2pmods.base.errors import NotFound
 from p2pmods.go.gomod.gosumdb import PUBLIC_NAME
+from p2pmods.sources.upstream.clearance import ZIP_CONTROL_PATH
 from p2pmods.sources.upstream.errors import (
     MalwareNotice,
     MalwareRefusal,
@@ -48,9 +49,8 @@ if TYPE_CHECKING:
 _POLICY_STATUSES: Final = (403, 451)
 _RANGE_STATUSES: Final = (*_POLICY_STATUSES, 400, 405, 416, 501)  # may be about a probe's Range header
 _DENIAL_STATUSES: Final = (401, 403, 407, 451)
-# The paths of control requests. They reveal nothing about the user, and no block list contains them.
+# Like ZIP_CONTROL_PATH, this reveals nothing about the user, and no block list contains it.
 _SUMDB_CONTROL_PATH: Final = f"sumdb/{PUBLIC_NAME}/supported"
-_ZIP_CONTROL_PATH: Final = "p2pmods.invalid/control/@v/v0.0.0.zip"
 
 
 class Availability(Enum):
@@ -128,9 +128,9 @@ class PolicyClient:
         # a public proxy refuses unknown zips, it is refusing this whole network.
         with trio.move_on_after(limits.probe_timeout):
             for path in (
-                (_SUMDB_CONTROL_PATH, _ZIP_CONTROL_PATH)
+                (_SUMDB_CONTROL_PATH, ZIP_CONTROL_PATH)
                 if await self._is_corporate(base, client_env)
-                else (_ZIP_CONTROL_PATH,)
+                else (ZIP_CONTROL_PATH,)
             ):
                 failure = await self._control_request(base, path, client_env)
                 if failure is None or failure.attempts[-1].status not in (None, *_DENIAL_STATUSES):

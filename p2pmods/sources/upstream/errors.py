@@ -94,6 +94,10 @@ class Postponed(UpstreamUnavailable):
     """No command needs the request, and the host has recently responded with 429."""
 
 
+class Withheld(UpstreamUnavailable):
+    """The request was not sent, because its recipient must not see the module path. The host has not failed."""
+
+
 class Unreachable(UpstreamUnavailable):
     """The upstream could not be reached: DNS or the connection failed, it timed out, or a captive portal answered."""
 

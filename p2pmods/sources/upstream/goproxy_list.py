@@ -3,7 +3,7 @@
 Each entry is a `ProxyStep`: a proxy URL, `direct` (version control) or `off`. After a comma, the next entry is tried
 only if this one responded "not found"; after a pipe, it is tried after any error. Module paths that match GONOPROXY
 go straight to version control. The list can change while the node runs. Like a `go` command, a request keeps the
-list with which it started.
+list with which it started, unless its path may no longer be sent there.
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ from p2pmods.sources.upstream.errors import (
     UpstreamNotFound,
     UpstreamRefused,
     UpstreamUnavailable,
+    Withheld,
 )
 from p2pmods.sources.upstream.file_url import fetch_from_directory
 from p2pmods.sources.upstream.limits import RESOURCE_KINDS, ResourceKind
@@ -222,9 +223,8 @@ class Upstream:
 
         self._finished_at[key] = math.inf
         try:
-            if key.kind is FileKind.INFO:
-                return (await self._search(key.module.path, key.url_path, from_proxy, from_vcs))[0]
-            return (await self._walk(self._route(key.module.path), from_proxy, from_vcs))[0]
+            url = key.url_path if key.kind is FileKind.INFO else None
+            return (await self._search(key.module.path, url, from_proxy, from_vcs))[0]
         finally:
             self._finished_at[key] = trio.current_time()
 
@@ -386,9 +386,27 @@ class Upstream:
         self._clients_for(route.upstream)
         return route
 
-    async def _search(self, path: str, url: str, from_proxy: FromProxy[T], from_vcs: FromVcs[T]) -> tuple[T, Source]:
+    async def _search(
+        self, path: str, url: str | None, from_proxy: FromProxy[T], from_vcs: FromVcs[T]
+    ) -> tuple[T, Source]:
+        """Follow the route of module `path`, and start over if new settings have closed it in the meantime.
+
+        `url` is None for a request that cannot be a prefix probe.
+        """
+        while True:
+            route = self._route(path)
+            try:
+                if url is None:
+                    return await self._walk(route, from_proxy, from_vcs)
+                return await self._probe(route, url, from_proxy, from_vcs)
+            except Withheld:
+                if self._route(path) == route:
+                    raise
+
+    async def _probe(
+        self, route: Route, url: str, from_proxy: FromProxy[T], from_vcs: FromVcs[T]
+    ) -> tuple[T, Source]:
         """Like `_walk`, for a `url` that may be a prefix probe and stop earlier; see `prefix_search.py`."""
-        route = self._route(path)
         probe, steps = current_probe(url), [step for step in route.upstream if step.kind != "off"]
         if probe is None or len(steps) < 2:
             return await self._walk(route, from_proxy, from_vcs)
@@ -431,7 +449,7 @@ class Upstream:
                 if isinstance(error, Unresponsive) and is_fail_fast():
                     raise skipped or error from None  # Only a request that has waited for an entry may pass it.
                 failures.add(error, direct=step.kind == "direct" and current_context().purpose.may_use_vcs)
-                is_final = isinstance(error, (MalwareRefusal, Abandoned))
+                is_final = isinstance(error, (MalwareRefusal, Abandoned, Withheld))
                 if is_final or not (step.fall_through_any or isinstance(error, NotFound)):
                     break
         if skipped is None or isinstance(failures.error(), MalwareRefusal):

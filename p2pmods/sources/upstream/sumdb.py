@@ -19,6 +19,7 @@ from p2pmods.sources.upstream.errors import (
     UpstreamFailed,
     UpstreamNotFound,
     UpstreamUnavailable,
+    Withheld,
 )
 from p2pmods.sources.upstream.limits import ResourceKind
 
@@ -64,7 +65,7 @@ class SumdbAccess:
         route = await self._route(name, url)
         try:
             return await self._get_endpoint(route, endpoint)
-        except (NotFound, Postponed):
+        except (NotFound, Postponed, Withheld):
             raise
         except UpstreamFailed:
             if self._routes.get((name, url)) is route:

@@ -185,5 +185,5 @@ async def test_malformed_notice_is_ignored(tmp_path: Path, data: bytes) -> None:
         ann, bob = await pools.start(), await pools.start()
         await ask(ann, bob)
         (link,) = ann.table
-        link.notify(data)
+        link.mux.notify(data)
         assert await ask(ann, bob) == Echo("hello")

@@ -13,6 +13,7 @@ from p2pmods.sources.upstream.limits import UpstreamLimits
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from simulations import upstream_faults as faults
+from tests.privacy import allow_all
 from tests.world import WIDGET
 
 if TYPE_CHECKING:
@@ -54,7 +55,7 @@ async def test_a_missing_module_is_a_404_and_no_error(world: World) -> None:
 async def test_a_proxy_without_head_requests_causes_no_error(world: World) -> None:
     world.publish()
     world.upstream.fault(".zip", faults.only_if(lambda request: request.method != "HEAD", faults.status(501)))
-    client = ProxyClient(HostReachability(), environ={}, limits=UpstreamLimits())
+    client = ProxyClient(HostReachability(), clearance=allow_all, environ={}, limits=UpstreamLimits())
     with pytest.raises(UpstreamFailed, match="501"):
         await client.probe_zip(world.upstream.url, FileKey(WIDGET, FileKind.ZIP).url_path, b"HEAD", None)
     client.close()

@@ -12,6 +12,7 @@ import httpx
 import pytest
 
 from p2pmods.sources.bucket.client import Bucket
+from tests.privacy import allow_all
 
 MINIO = os.environ.get("P2PMODS_TEST_MINIO")
 ACCESS_KEY, SECRET_KEY = "test-access-key", "test-secret-key-1234"
@@ -91,4 +92,4 @@ def bucket_url(request, tmp_path) -> str:
 @pytest.fixture
 def bucket(bucket_url) -> Bucket:
     """A client of the bucket at `bucket_url`."""
-    return Bucket(bucket_url)
+    return Bucket(bucket_url, may_send=allow_all)

@@ -26,6 +26,7 @@ from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults as faults
 from tests.node.api.shares import shared
 from tests.polling import wait_until
+from tests.privacy import allow_all
 from tests.sessions import sums
 from tests.sources.bucket.conftest import use_endpoint
 from tests.world import WIDGET, noise, open_cluster, quick_zip, wait_until_connected, zip_h1
@@ -298,7 +299,7 @@ async def test_a_denied_read_counts_only_if_the_id_cannot_be_read_either(s3, has
     s3.fault("missing", faults.status(403, "<Error><Code>AccessDenied</Code></Error>"))
     for has_read in (False, True):
         async with open_tasks() as tasks:
-            reader = BucketReader(Bucket("s3://modules"), tasks)
+            reader = BucketReader(Bucket("s3://modules", may_send=allow_all), tasks)
             if has_read:
                 await reader.get("deleted", 1, is_last_resort=True)
                 del s3.files["/modules/deleted"]

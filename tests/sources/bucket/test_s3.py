@@ -21,6 +21,7 @@ from p2pmods.sources.bucket.limits import BucketLimits
 from p2pmods.sources.bucket.tls_relay import TlsRelay
 from p2pmods.sources.upstream.sink import BytesSink
 from tests.polling import wait_until
+from tests.privacy import allow_all
 from tests.sources.bucket.conftest import use_endpoint
 from tests.sources.bucket.fake_s3 import PIECE_SIZE, fake_s3
 from tests.world import noise
@@ -57,7 +58,7 @@ def secure_s3(monkeypatch, tmp_path):
 )
 async def test_a_certificate_that_the_node_trusts_is_enough(secure_s3, monkeypatch, variable, host):
     monkeypatch.setenv(variable, f"https://{host}:{secure_s3.server_port}")
-    bucket, content = Bucket(URL), noise(1 << 20)
+    bucket, content = Bucket(URL, may_send=allow_all), noise(1 << 20)
     await bucket.put("key", io.BytesIO(content), len(content))
     assert await bucket.get("key", len(content)) == content
     assert secure_s3.hosts == {f"{host}:{secure_s3.server_port}"}
@@ -71,14 +72,14 @@ async def test_the_other_clouds_use_such_a_certificate_too(secure_s3, monkeypatc
     settings |= {"AZURE_STORAGE_ACCOUNT_KEY": "AAAA"}
     for name, value in settings.items():
         monkeypatch.setenv(name, value)
-    assert await Bucket(f"{cloud}://modules").head("key") is None
+    assert await Bucket(f"{cloud}://modules", may_send=allow_all).head("key") is None
     assert secure_s3.hosts
 
 
 async def test_nothing_is_sent_to_a_server_that_the_node_does_not_trust(secure_s3, tmp_path):
     trustme.CA().cert_pem.write_to_path(str(tmp_path / "trusted.pem"))
     with pytest.raises(Unavailable, match="certificate is invalid or not trusted"):
-        await Bucket(URL).put("key", b"secret")
+        await Bucket(URL, may_send=allow_all).put("key", b"secret")
     assert not secure_s3.hosts
 
 
@@ -101,13 +102,15 @@ async def test_an_import_advises_to_delete_a_key_that_ends_the_listing(s3):
 
 async def test_a_slow_but_steady_download_has_not_stalled(s3):
     s3.objects["key"], s3.pause, sink = noise(30 * PIECE_SIZE), 0.1, BytesSink()
-    await Bucket(URL).download("key", sink, 1 << 20, timeout=2.5)
+    await Bucket(URL, may_send=allow_all).download("key", sink, 1 << 20, timeout=2.5)
     assert sink.getvalue() == s3.objects["key"]
 
 
 async def test_a_larger_upload_gets_more_time(s3):
     content, s3.pause = noise(4 << 20), 0.004
-    await Bucket(URL, replace(BucketLimits(), write_timeout=2.0)).put("key", io.BytesIO(content), len(content))
+    await Bucket(URL, replace(BucketLimits(), write_timeout=2.0), may_send=allow_all).put(
+        "key", io.BytesIO(content), len(content)
+    )
     assert s3.objects["key"] == content
 
 
@@ -138,7 +141,7 @@ async def test_go_downloads_an_incompatible_version_straight_from_the_bucket(
 
 
 async def test_deleting_an_object_deletes_its_alias(s3):
-    await Bucket(URL).put("v2.0.0+incompatible.zip", b"malware")
+    await Bucket(URL, may_send=allow_all).put("v2.0.0+incompatible.zip", b"malware")
     assert len(s3.objects) == 2
-    await Bucket(URL).delete("v2.0.0+incompatible.zip")
+    await Bucket(URL, may_send=allow_all).delete("v2.0.0+incompatible.zip")
     assert not s3.objects

@@ -10,6 +10,7 @@ import pytest
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.testing.upstream import FakeUpstream
+from tests.privacy import allow_all
 from tests.sources.upstream.world import IMPATIENT, QUICK, WIDGET, ZIP
 
 if TYPE_CHECKING:
@@ -31,13 +32,15 @@ def reachability() -> HostReachability:
 
 @pytest.fixture
 async def client(reachability: HostReachability) -> AsyncIterator[ProxyClient]:
-    client = ProxyClient(reachability, limits=QUICK, environ={}, netrc={}, random_fraction=random.Random(1).random)
+    client = ProxyClient(
+        reachability, clearance=allow_all, limits=QUICK, environ={}, netrc={}, random_fraction=random.Random(1).random
+    )
     yield client
     client.close()
 
 
 @pytest.fixture
 async def impatient_client(reachability: HostReachability) -> AsyncIterator[ProxyClient]:
-    client = ProxyClient(reachability, limits=IMPATIENT, environ={}, netrc={})
+    client = ProxyClient(reachability, clearance=allow_all, limits=IMPATIENT, environ={}, netrc={})
     yield client
     client.close()

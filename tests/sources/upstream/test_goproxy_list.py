@@ -23,6 +23,7 @@ from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults as faults
 from tests.disks import patch_target
+from tests.privacy import allow_all
 from tests.sources.upstream.world import INFO, MOD, QUICK, WIDGET, ZIP, ZIP_KEY, accept_any, upstream
 
 if TYPE_CHECKING:
@@ -145,7 +146,7 @@ async def test_lists_latest_and_queries(fake: FakeUpstream, client: ProxyClient)
 
 
 async def test_offline_mode_uses_no_upstream_not_even_a_directory(fake: FakeUpstream, tmp_path: Path) -> None:
-    client = ProxyClient(HostReachability(forced=True), limits=QUICK, environ={}, netrc={})
+    client = ProxyClient(HostReachability(forced=True), clearance=allow_all, limits=QUICK, environ={}, netrc={})
     upstreams = upstream(f"{fake.url}|{tmp_path.as_uri()}|direct", client)
     with pytest.raises(Unavailable, match="offline mode"):
         await fetch_mod_source(upstreams)

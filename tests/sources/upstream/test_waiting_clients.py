@@ -23,6 +23,7 @@ from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.testing.upstream_exchange import UpstreamExchange, send
 from simulations import upstream_faults as faults
+from tests.privacy import allow_all
 from tests.sources.upstream.world import MOD, QUICK, ZIP, ZIP_KEY
 
 if TYPE_CHECKING:
@@ -57,7 +58,13 @@ def slow(fake: FakeUpstream) -> Slow:
 @pytest.fixture
 async def default_client(mock_clock: MockClock) -> AsyncIterator[ProxyClient]:
     """A client with the default timeouts, and a clock that advances only when the test makes it jump."""
-    client = ProxyClient(HostReachability(), limits=replace(UpstreamLimits(), max_attempts=1), environ={}, netrc={})
+    client = ProxyClient(
+        HostReachability(),
+        clearance=allow_all,
+        limits=replace(UpstreamLimits(), max_attempts=1),
+        environ={},
+        netrc={},
+    )
     yield client
     client.close()
 
@@ -206,7 +213,9 @@ async def test_stalled_body_times_out_without_a_waiting_client(
 @pytest.mark.parametrize("waits", [False, True])
 async def test_slow_body_is_tolerated_only_while_a_client_waits(fake: FakeUpstream, waits: bool) -> None:
     fake.fault(".mod", faults.trickle(2, every=0.02))
-    client = ProxyClient(HostReachability(), limits=replace(QUICK, rate_window=0.1), environ={}, netrc={})
+    client = ProxyClient(
+        HostReachability(), clearance=allow_all, limits=replace(QUICK, rate_window=0.1), environ={}, netrc={}
+    )
     with client_waits() if waits else nullcontext(), capture_logs() as logs:
         if waits:
             assert await client.get(fake.url, MOD.url_path, ResourceKind.MOD) == BODY
@@ -243,7 +252,9 @@ async def test_download_survives_a_temporary_network_outage(
 
     monkeypatch.setattr(UpstreamConnection, "read", lose)
     limits = replace(QUICK, max_retry_delay=0.01)
-    client = ProxyClient(HostReachability(), limits=limits, environ={}, netrc={}, random_fraction=count)
+    client = ProxyClient(
+        HostReachability(), clearance=allow_all, limits=limits, environ={}, netrc={}, random_fraction=count
+    )
     server = FakeUpstream()
     server.files = fake.files
     bodies: list[bytes] = []

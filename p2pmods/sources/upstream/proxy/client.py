@@ -34,6 +34,7 @@ from p2pmods.base.concurrency.waiting_clients import (
 from p2pmods.base.errors import printable
 from p2pmods.go.gomod.gosumdb import PUBLIC_NAME
 from p2pmods.go.gomod.server_url import parse_url
+from p2pmods.sources.upstream.clearance import Clearance, names_no_module
 from p2pmods.sources.upstream.errors import (
     Abandoned,
     CaptivePortal,
@@ -43,6 +44,7 @@ from p2pmods.sources.upstream.errors import (
     Unresponsive,
     UpstreamFailed,
     UpstreamUnavailable,
+    Withheld,
 )
 from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
 from p2pmods.sources.upstream.net.connect_watchdog import ConnectTimeout
@@ -101,6 +103,7 @@ class ProxyClient:
         reachability: HostReachability,
         *,
         limits: UpstreamLimits,
+        clearance: Clearance = names_no_module,
         environ: Mapping[str, str] | None = None,
         goauth: Callable[[], str] = str,
         netrc: Mapping[str, Headers] | None = None,
@@ -111,7 +114,7 @@ class ProxyClient:
         """`environ` defaults to this process's environment, and `netrc` to the netrc file of that environment.
 
         `goauth` returns the current value of GOAUTH. While `public_peers()` is true, anonymous requests may be made
-        for anyone, so none of them goes to an internal host.
+        for anyone, so none of them goes to an internal host. Without `clearance`, no module path is sent.
         """
         environ = os.environ if environ is None else environ
         self.reachability = reachability
@@ -130,7 +133,7 @@ class ProxyClient:
         self._hosts: dict[str, UpstreamHost] = {}
         self._bases: dict[str, str] = {}  # the most recently used proxy URL for each `host:port`
         self._network_changed_at = -math.inf
-        self.exchanges = Exchanges(self._pool, self.host_checker, self._anonymity, limits, clock)
+        self.exchanges = Exchanges(self._pool, self.host_checker, self._anonymity, clearance, limits, clock)
 
     async def get(self, base: str, path: str, kind: ResourceKind) -> bytes:
         """Return the file at `path` (with Go's case escapes) under the proxy URL `base`. Raises UpstreamFailed."""
@@ -216,13 +219,13 @@ class ProxyClient:
         self._bases[url.authority] = base
         # Fail fast now, before waiting for a slot.
         _raise_if_circuit_open(url, self.reachability.retry_delay(url.authority, now=trio.current_time()))
-        request = UpstreamRequest(path, url, kind, transfer, host, math.inf, goauth, anonymous, has_fallback)
+        request = UpstreamRequest(base, path, url, kind, transfer, host, math.inf, goauth, anonymous, has_fallback)
         self._add_host_to_pacer(request)
         postpone_if_paused(request)
         with self.uplink.in_use():
             if kind is ResourceKind.ZIP and not isinstance(transfer, RangeProbe):
                 request.priority = ZipPriority(self.uplink)
-            await self._send_in_turn(request, base)
+            await self._send_in_turn(request)
 
     def _add_host_to_pacer(self, request: UpstreamRequest) -> None:
         allowance = request.host.allowance
@@ -231,7 +234,7 @@ class ProxyClient:
         elif "lookup/" in request.path or allowance.pause:  # Any proxy is asked whether it serves the database.
             self.lookup_pacer.hosts.add(allowance)
 
-    async def _send_in_turn(self, request: UpstreamRequest, base: str) -> None:
+    async def _send_in_turn(self, request: UpstreamRequest) -> None:
         """Wait for a slot, and send the request. A zip that gives way to others frees its slot and waits again."""
         while True:
             if request.priority is not None:
@@ -239,23 +242,23 @@ class ProxyClient:
             with suppress(GaveWay):
                 async with request.slots:
                     request.check_priority()
-                    return await self._send_and_record(request, base)
+                    return await self._send_and_record(request)
 
-    async def _send_and_record(self, request: UpstreamRequest, base: str) -> None:
-        started = await self._begin(request, base)
+    async def _send_and_record(self, request: UpstreamRequest) -> None:
+        started = await self._begin(request)
         try:
             with suppress(BodyStarted):  # A probe needs only the head.
                 await self._retry(request)
-        except (Abandoned, Postponed, RateLimited):  # The host has not failed.
+        except (Abandoned, Postponed, RateLimited, Withheld):  # The host has not failed.
             raise
         except UpstreamFailed as error:
             self._record_result(request, error, started)
             raise
         self._record_result(request, None, started)
 
-    async def _begin(self, request: UpstreamRequest, base: str) -> float:
+    async def _begin(self, request: UpstreamRequest) -> float:
         """Check that the request may be sent, add its credentials, and return when it started."""
-        url, anonymous = request.url, request.anonymous
+        base, url, anonymous = request.base, request.url, request.anonymous
         request.charge_guests(requests=1)
         spare_rejected_login(url)
         started = trio.current_time()
@@ -330,14 +333,15 @@ class ProxyClient:
             await self.host_checker.probe(authority)
             return
         started = trio.current_time()
-        url = parse_request_url(self._bases[authority], _PROBE_PATH, self._goauth.cached() or {})
+        base = self._bases[authority]
+        url = parse_request_url(base, _PROBE_PATH, self._goauth.cached() or {})
         transfer = Transfer(url.name, ResourceKind.SUMDB, BytesSink())
         deadline = started + self.limits.total_timeout(ResourceKind.SUMDB)
         error: UpstreamFailed | None = None
         try:
             host = self._host(authority)
             await self._attempt(
-                UpstreamRequest(_PROBE_PATH, url, ResourceKind.SUMDB, transfer, host, deadline, self._goauth)
+                UpstreamRequest(base, _PROBE_PATH, url, ResourceKind.SUMDB, transfer, host, deadline, self._goauth)
             )
         except Retryable as retryable:
             error = retryable.error
@@ -443,7 +447,7 @@ class ProxyClient:
                 if not rate_limit.applies_to(retryable):
                     return retryable
                 await rate_limit.wait(retryable)
-            except (Abandoned, Postponed):
+            except (Abandoned, Postponed, Withheld):
                 raise
             except UpstreamFailed as error:
                 return error

@@ -17,6 +17,7 @@ from p2pmods.base.concurrency.waiting_clients import (
 from p2pmods.sources.upstream.errors import (
     Unreachable,
     UpstreamUnavailable,
+    Withheld,
 )
 from p2pmods.sources.upstream.limits import MinRateCheck, ResourceKind, UpstreamLimits
 from p2pmods.sources.upstream.net.connect_watchdog import ConnectTimeout
@@ -37,6 +38,7 @@ from p2pmods.sources.upstream.proxy.url import RequestUrl, resolve_redirect
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
 
+    from p2pmods.sources.upstream.clearance import Clearance
     from p2pmods.sources.upstream.net.connect_watchdog import ConnectWatchdog
     from p2pmods.sources.upstream.proxy.anonymous_request_rules import (
         AnonymityRules,
@@ -65,12 +67,14 @@ class Exchanges:
         pool: ConnectionPool,
         host_checker: HostChecker,
         anonymity: AnonymityRules,
+        clearance: Clearance,
         limits: UpstreamLimits,
         clock: Callable[[], float],
     ) -> None:
         self._pool = pool
         self._host_checker = host_checker
         self._anonymity = anonymity
+        self._clearance = clearance
         self._limits = limits
         self._clock = clock
         self._active_bodies = 0  # response bodies being received
@@ -179,7 +183,9 @@ class Exchanges:
         request.on_progress()
         sent_at = trio.current_time()
         with self._deadline(request, self._limits.response_timeout):
-            connection, request.head = await self._pool.send_request(acquired, url, data, watchdog, request.host)
+            connection, request.head = await self._pool.send_request(
+                acquired, url, data, watchdog, request.host, partial(self._check_clearance, request)
+            )
         now = trio.current_time()
         request.host.link.record_response(now - sent_at, now=now)
         request.on_progress()
@@ -188,6 +194,10 @@ class Exchanges:
         if request.head.status not in THROTTLING_STATUSES:
             request.host.concurrency.record_accepted(now=now)
         return connection, request.head
+
+    def _check_clearance(self, request: UpstreamRequest) -> None:
+        if not self._clearance(request.base, request.path, is_for_others=request.is_chosen_by_others):
+            raise Withheld(request.url.name, "not requested, because the module path is private")
 
     async def _receive_body(
         self, request: UpstreamRequest, head: ResponseHead, connection: UpstreamConnection

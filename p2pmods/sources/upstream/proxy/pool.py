@@ -13,7 +13,7 @@ from p2pmods.base.concurrency.race import Attempt, race
 from p2pmods.base.concurrency.request_context import is_fail_fast
 from p2pmods.base.errors import printable
 from p2pmods.go.gomod.server_url import Url, parse_url
-from p2pmods.sources.upstream.errors import Unreachable, UpstreamRefused
+from p2pmods.sources.upstream.errors import Unreachable, UpstreamRefused, Withheld
 from p2pmods.sources.upstream.net.connect_watchdog import ConnectTimeout, ConnectWatchdog
 from p2pmods.sources.upstream.net.dial import NameResolver, dial
 from p2pmods.sources.upstream.net.internal_addresses import is_internal_address, is_internal_name
@@ -35,7 +35,7 @@ from p2pmods.sources.upstream.proxy.url import RequestUrl, split_host
 
 if TYPE_CHECKING:
     import ssl
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from p2pmods.sources.upstream.proxy.hosts import UpstreamHost
 
@@ -98,24 +98,34 @@ class ConnectionPool:
         request: bytes,
         watchdog: ConnectWatchdog,
         host: UpstreamHost,
+        check_clearance: Callable[[], None],
     ) -> _Response:
         """Send a complete request, and return the connection that was used and the response head.
 
         The caller must `release` that connection. The other end of an idle connection may be gone, so if a reused
         `connection` is slow to respond, a hedged request on a new connection races it. Raises ConnectionLost and the
-        errors of `connect`.
+        errors of `connect`. `check_clearance` is called before each write, and may raise Withheld.
         """
+
+        async def send_on(chosen: UpstreamConnection) -> ResponseHead:
+            try:
+                check_clearance()
+            except Withheld:
+                self.release(url, chosen)
+                raise
+            return await chosen.send_request(request)
+
         if connection.is_new:
-            return connection, await connection.send_request(request)
+            return connection, await send_on(connection)
         started = trio.current_time()
 
         async def on_idle() -> _Response:
-            return connection, await connection.send_request(request)
+            return connection, await send_on(connection)
 
         async def on_new() -> _Response:
             async with host.hedge_limiter:
                 new = await self.connect(url, watchdog)
-                head = await new.send_request(request)
+                head = await send_on(new)
             if head.status in THROTTLING_STATUSES:  # this says nothing about the reused connection
                 new.close()
                 raise ConnectionLost(f"server returned HTTP {head.status}")
@@ -123,7 +133,7 @@ class ConnectionPool:
 
         # After a ConnectTimeout, neither connection has shown any sign of life.
         hedge = Attempt(on_new, final_errors=ConnectTimeout if is_fail_fast() else ())
-        attempts = Attempt(on_idle, host.hedge_delay), hedge
+        attempts = Attempt(on_idle, host.hedge_delay, final_errors=Withheld), hedge
         first = await race(attempts, recoverable=Exception, close=lambda response: response[0].close())
         host.update_hedge_delay(trio.current_time() - started, reused_won=first[0] is connection)
         return first

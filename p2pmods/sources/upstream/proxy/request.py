@@ -39,6 +39,7 @@ class GaveWay(Exception):
 class UpstreamRequest:
     """The state of one request for one file from one upstream, across all attempts."""
 
+    base: str  # the URL of the proxy or the database
     path: str
     url: RequestUrl
     kind: ResourceKind

@@ -18,6 +18,7 @@ from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.testing.upstream import FakeUpstream
+from tests.privacy import allow_all
 from tests.sources.upstream.raw_server import pump
 from tests.sources.upstream.world import QUICK
 
@@ -77,7 +78,11 @@ async def listening(serve) -> AsyncIterator[str]:
 
 def client_through(url: str, **environ: str) -> ProxyClient:
     return ProxyClient(
-        HostReachability(), limits=QUICK, environ={"HTTP_PROXY": url, "HTTPS_PROXY": url, **environ}, netrc={}
+        HostReachability(),
+        clearance=allow_all,
+        limits=QUICK,
+        environ={"HTTP_PROXY": url, "HTTPS_PROXY": url, **environ},
+        netrc={},
     )
 
 

@@ -20,6 +20,7 @@ from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults as faults
+from tests.privacy import allow_all
 from tests.sources.upstream.world import QUICK
 from tests.unresponsive_host import on_linux, unresponsive_listener, url_of
 
@@ -32,7 +33,7 @@ LIMITS = replace(QUICK, unresponsive_timeout=0.1, connect_timeout=6.0, response_
 
 @contextmanager
 def open_client(limits: Any = LIMITS, **settings: Any) -> Iterator[ProxyClient]:
-    client = ProxyClient(HostReachability(), limits=limits, environ={}, netrc={}, **settings)
+    client = ProxyClient(HostReachability(), clearance=allow_all, limits=limits, environ={}, netrc={}, **settings)
     with trio.fail_after(20):
         yield client
     client.close()
@@ -108,7 +109,12 @@ async def test_goauth_command_is_abandoned_when_the_host_is_unresponsive() -> No
     environ = {"PATH": "/usr/bin:/bin"}
     with unresponsive_listener() as host:
         client = ProxyClient(
-            HostReachability(), limits=LIMITS, environ=environ, netrc={}, goauth=lambda: "sleep 1000"
+            HostReachability(),
+            clearance=allow_all,
+            limits=LIMITS,
+            environ=environ,
+            netrc={},
+            goauth=lambda: "sleep 1000",
         )
         with trio.fail_after(5), fail_fast(), pytest.raises(Unresponsive):
             await client.get(url_of(host).replace("http:", "https:"), MODULE, ResourceKind.MOD)
@@ -151,6 +157,7 @@ async def test_name_that_only_the_web_proxy_resolves_does_not_mark_the_host_unre
     environ = {"HTTPS_PROXY": "http://127.0.0.1:9"}
     client = ProxyClient(
         HostReachability(),
+        clearance=allow_all,
         limits=replace(LIMITS, connect_timeout=0.2),
         environ=environ,
         netrc={},

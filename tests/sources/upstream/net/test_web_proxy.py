@@ -20,6 +20,7 @@ from p2pmods.sources.upstream.net.web_proxy import WebProxies, read_web_proxies
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults as faults
+from tests.privacy import allow_all
 from tests.sources.upstream.raw_server import pump
 from tests.sources.upstream.world import QUICK, ZIP
 
@@ -68,7 +69,7 @@ async def test_plain_http_request_is_forwarded_with_its_absolute_url() -> None:
     server.fault("/", faults.body(b"module x\n"))
     async with server.running():
         environ = {"HTTP_PROXY": server.url.replace("://", "://user:pw@")}
-        client = ProxyClient(HostReachability(), limits=QUICK, environ=environ, netrc={})
+        client = ProxyClient(HostReachability(), clearance=allow_all, limits=QUICK, environ=environ, netrc={})
         assert await client.get("http://proxy.example.com/go", "x/@v/v1.0.0.mod", ResourceKind.MOD) == b"module x\n"
         client.close()
     assert server.requests == ["http://proxy.example.com/go/x/@v/v1.0.0.mod"]
@@ -84,7 +85,7 @@ async def test_host_names_are_sent_in_ascii_up_to_the_maximum_label_length(host:
     server.fault("/", faults.body(b"v1.0.0\n"))
     async with server.running():
         environ = {"HTTP_PROXY": server.url, "HTTPS_PROXY": server.url}
-        client = ProxyClient(HostReachability(), limits=QUICK, environ=environ, netrc={})
+        client = ProxyClient(HostReachability(), clearance=allow_all, limits=QUICK, environ=environ, netrc={})
         assert await client.get(f"http://{host}:8080", "x/@v/list", ResourceKind.LIST) == b"v1.0.0\n"
         with pytest.raises(Unavailable):
             await client.get(f"https://{host}:8443", "x/@v/list", ResourceKind.LIST)
@@ -93,7 +94,9 @@ async def test_host_names_are_sent_in_ascii_up_to_the_maximum_label_length(host:
 
 
 async def test_unsupported_proxy_scheme_is_reported_with_the_variable_name() -> None:
-    client = ProxyClient(HostReachability(), limits=QUICK, environ={"HTTPS_PROXY": "socks4://a:1"}, netrc={})
+    client = ProxyClient(
+        HostReachability(), clearance=allow_all, limits=QUICK, environ={"HTTPS_PROXY": "socks4://a:1"}, netrc={}
+    )
     with pytest.raises(Refused, match="HTTPS_PROXY"):
         await client.get("https://proxy.example.com", "x/@v/list", ResourceKind.LIST)
 
@@ -154,7 +157,7 @@ async def test_https_is_tunneled_end_to_end(
     upstream.files = {"/x/@v/v1.0.0.zip": ZIP, "/x/@v/v1.0.0.mod": b"module x\n"}
     async with upstream.running(), web_proxy(proxy, server_context if proxy_over_tls else None) as url:
         environ = {"HTTPS_PROXY": url, "SSL_CERT_FILE": str(tmp_path / "ca.pem")}
-        client = ProxyClient(HostReachability(), limits=QUICK, environ=environ, netrc={})
+        client = ProxyClient(HostReachability(), clearance=allow_all, limits=QUICK, environ=environ, netrc={})
         assert await client.get(upstream.url, "x/@v/v1.0.0.zip", ResourceKind.ZIP) == ZIP
         assert await client.get(upstream.url, "x/@v/v1.0.0.mod", ResourceKind.MOD) == b"module x\n"
         client.close()
@@ -168,6 +171,8 @@ async def test_rejected_tunnel_is_reported_as_unreachable(tmp_path: Path, monkey
     monkeypatch.setattr(WebProxies, "_is_direct", lambda *_: False)
     proxy = WebProxy(b"HTTP/1.1 407 Proxy Authentication Required\r\nContent-Length: 0\r\n\r\n")
     async with web_proxy(proxy, None) as url:
-        client = ProxyClient(HostReachability(), limits=QUICK, environ={"HTTPS_PROXY": url}, netrc={})
+        client = ProxyClient(
+            HostReachability(), clearance=allow_all, limits=QUICK, environ={"HTTPS_PROXY": url}, netrc={}
+        )
         with pytest.raises(Unreachable, match="rejected CONNECT with status 407"):
             await client.get("https://127.0.0.1:9", "x/@v/v1.0.0.mod", ResourceKind.MOD)

@@ -24,6 +24,7 @@ from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults as faults
 from tests.polling import wait_until
+from tests.privacy import allow_all
 from tests.resolvers import FakeResolver
 from tests.sources.upstream.world import MOD, QUICK, accept_any, upstream
 
@@ -61,7 +62,9 @@ async def secure(authority: trustme.CA) -> AsyncIterator[FakeUpstream]:
 
 
 def client_with(environ: dict[str, str], netrc: str = "", **settings: Any) -> ProxyClient:
-    return ProxyClient(HostReachability(), limits=QUICK, environ=environ, netrc=parse_netrc(netrc), **settings)
+    return ProxyClient(
+        HostReachability(), clearance=allow_all, limits=QUICK, environ=environ, netrc=parse_netrc(netrc), **settings
+    )
 
 
 async def fetch_file_and_head(upstreams: Upstream, *, anonymous: bool) -> None:
@@ -289,7 +292,7 @@ async def test_peer_request_is_never_the_trial_after_an_outage(
 
 async def test_peer_requests_leave_slots_for_the_user(fake: FakeUpstream) -> None:
     limits = replace(QUICK, response_timeout=math.inf, metadata_total_timeout=math.inf)  # No slot frees itself.
-    client = ProxyClient(HostReachability(), limits=limits, environ={}, netrc={})
+    client = ProxyClient(HostReachability(), clearance=allow_all, limits=limits, environ={}, netrc={})
     upstreams = upstream(fake.url, client)
     fake.fault("/others/", faults.hang())
 

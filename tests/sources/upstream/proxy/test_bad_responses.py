@@ -17,6 +17,7 @@ from p2pmods.sources.upstream.proxy.response_classification import check_body_st
 from p2pmods.sources.upstream.sink import BytesSink, TransferListener
 from p2pmods.testing.upstream_exchange import FakeResponse, Fault, UpstreamExchange, send
 from simulations import upstream_faults as faults
+from tests.privacy import allow_all
 from tests.sources.upstream.world import INFO, MOD, QUICK, ZIP, ZIP_KEY, upstream
 
 if TYPE_CHECKING:
@@ -94,7 +95,7 @@ async def test_listener_is_notified_of_retry_after(
 
     sink = BytesSink()
     tolerant_client = ProxyClient(
-        client.reachability, limits=replace(QUICK, max_retry_after=2.0), environ={}, netrc={}
+        client.reachability, clearance=allow_all, limits=replace(QUICK, max_retry_after=2.0), environ={}, netrc={}
     )
     await tolerant_client.fetch(fake.url, ZIP_KEY.url_path, ResourceKind.ZIP, sink, Recorder())
     tolerant_client.close()

@@ -19,6 +19,7 @@ from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.proxy.hosts import INCREASE_DELAY, AdaptiveConcurrency
 from p2pmods.sources.upstream.proxy.retries import RetrySchedule
 from simulations import upstream_faults as faults
+from tests.privacy import allow_all
 
 if TYPE_CHECKING:
     from p2pmods.testing.upstream import FakeUpstream
@@ -41,7 +42,11 @@ async def test_all_files_arrive_from_a_host_limited_to_four_connections(fake: Fa
     fake.fault("", faults.late(0.005))
     fake.limit_connections(4, REJECTIONS[rejection])
     client = ProxyClient(
-        HostReachability(), limits=replace(UpstreamLimits(), max_retry_after=1.0), environ={}, netrc={}
+        HostReachability(),
+        clearance=allow_all,
+        limits=replace(UpstreamLimits(), max_retry_after=1.0),
+        environ={},
+        netrc={},
     )
 
     async def get(path: str) -> None:
@@ -59,7 +64,7 @@ async def test_all_files_arrive_from_a_host_limited_to_four_connections(fake: Fa
 async def test_host_that_rejects_everything_fails_quickly(fake: FakeUpstream) -> None:
     fake.fault("", faults.status(503, retry_after="3600"))
     limits = replace(UpstreamLimits(), max_retry_after=0.1, retry_delay=0.01)
-    client = ProxyClient(HostReachability(), limits=limits, environ={}, netrc={})
+    client = ProxyClient(HostReachability(), clearance=allow_all, limits=limits, environ={}, netrc={})
 
     async def get(number: int) -> None:
         with client_waits(), pytest.raises(Unavailable, match="503"):
@@ -78,7 +83,7 @@ async def test_permanently_rejected_file_fails_without_throttling_others(fake: F
     fake.fault("v1.0.0.mod", faults.status(503))
     fake.fault("", faults.late(0.01))
     limits = replace(UpstreamLimits(), retry_delay=0.05)
-    client = ProxyClient(HostReachability(), limits=limits, environ={}, netrc={})
+    client = ProxyClient(HostReachability(), clearance=allow_all, limits=limits, environ={}, netrc={})
     failed = trio.Event()
 
     async def download_until_failed(number: int) -> None:
@@ -136,7 +141,13 @@ async def test_retries_that_are_rejected_again_lower_the_limit() -> None:
 async def test_rejected_connection_is_not_reused(fake: FakeUpstream) -> None:
     fake.files = {"/x/@v/v1.0.0.mod": b"module x\n"}
     fake.fault("", faults.status(503), times=1)
-    client = ProxyClient(HostReachability(), limits=replace(UpstreamLimits(), retry_delay=0.01), environ={}, netrc={})
+    client = ProxyClient(
+        HostReachability(),
+        clearance=allow_all,
+        limits=replace(UpstreamLimits(), retry_delay=0.01),
+        environ={},
+        netrc={},
+    )
     assert await client.get(fake.url, "x/@v/v1.0.0.mod", ResourceKind.MOD)
     client.close()
     assert fake.connections == 2

@@ -29,6 +29,7 @@ from p2pmods.sources.upstream.proxy.url import parse_request_url, resolve_redire
 from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults as faults
+from tests.privacy import allow_all
 from tests.sources.upstream.world import MOD, QUICK, WIDGET, ZIP, upstream
 
 if TYPE_CHECKING:
@@ -73,7 +74,7 @@ async def other(authority: trustme.CA) -> AsyncIterator[FakeUpstream]:
 
 def client_with(environ: dict[str, str], netrc: dict[str, str] | None = None) -> ProxyClient:
     headers = {prefix: authorization(value) for prefix, value in (netrc or {}).items()}
-    return ProxyClient(HostReachability(), limits=QUICK, environ=environ, netrc=headers)
+    return ProxyClient(HostReachability(), clearance=allow_all, limits=QUICK, environ=environ, netrc=headers)
 
 
 async def get(client: ProxyClient, url: str, want: ResourceKind = ResourceKind.MOD) -> bytes:

@@ -15,6 +15,7 @@ from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from simulations import upstream_faults as faults
+from tests.privacy import allow_all
 from tests.sources.upstream.world import QUICK, ZIP_KEY
 
 if TYPE_CHECKING:
@@ -37,7 +38,7 @@ LONG_TIMEOUTS = replace(
 @contextmanager
 def client_with(limits: UpstreamLimits) -> Iterator[ProxyClient]:
     """Yield a client with `limits`. The test fails if it ends up waiting for one of the long timeouts."""
-    client = ProxyClient(HostReachability(), limits=limits, environ={}, netrc={})
+    client = ProxyClient(HostReachability(), clearance=allow_all, limits=limits, environ={}, netrc={})
     with trio.fail_after(20):
         yield client
     client.close()

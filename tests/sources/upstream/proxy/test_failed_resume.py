@@ -13,6 +13,7 @@ from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.testing.upstream_exchange import Fault, UpstreamExchange, send
 from simulations import upstream_faults as faults
+from tests.privacy import allow_all
 from tests.sources.upstream.world import ZIP, ZIP_KEY
 
 if TYPE_CHECKING:
@@ -20,7 +21,9 @@ if TYPE_CHECKING:
 
 
 async def download(fake: FakeUpstream) -> bytes:
-    client = ProxyClient(HostReachability(), limits=UpstreamLimits(retry_delay=0.001), environ={}, netrc={})
+    client = ProxyClient(
+        HostReachability(), clearance=allow_all, limits=UpstreamLimits(retry_delay=0.001), environ={}, netrc={}
+    )
     try:
         return await client.get(fake.url, ZIP_KEY.url_path, ResourceKind.ZIP)
     finally:

@@ -36,6 +36,7 @@ from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.testing.upstream_exchange import UpstreamExchange, send
 from simulations import upstream_faults as faults
+from tests.privacy import allow_all
 from tests.sources.upstream.world import MOD, QUICK, WIDGET, ZIP, accept_any, upstream
 
 if TYPE_CHECKING:
@@ -110,7 +111,9 @@ class User:
         return [json.loads(line) for line in file.read_text().splitlines()] if file.exists() else []
 
     def client(self) -> ProxyClient:
-        return ProxyClient(HostReachability(), limits=QUICK, environ=self.environ, goauth=lambda: self.goauth)
+        return ProxyClient(
+            HostReachability(), clearance=allow_all, limits=QUICK, environ=self.environ, goauth=lambda: self.goauth
+        )
 
 
 @pytest.fixture
@@ -171,7 +174,11 @@ async def test_private_modules_use_the_credentials_of_the_client_environment(
     user.program("login", f"say('{secure.url}', '{AUTH}')")
     (user.home / "netrc").write_text(f"machine 127.0.0.1:{secure.port} login me password s3cret\n")
     node = ProxyClient(
-        HostReachability(), limits=QUICK, environ={"SSL_CERT_FILE": user.environ["SSL_CERT_FILE"]}, netrc={}
+        HostReachability(),
+        clearance=allow_all,
+        limits=QUICK,
+        environ={"SSL_CERT_FILE": user.environ["SSL_CERT_FILE"]},
+        netrc={},
     )
     upstreams = upstream(secure.url, node)
     for private in (WIDGET.path, "corp.example"):

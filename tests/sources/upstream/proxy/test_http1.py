@@ -15,6 +15,7 @@ from p2pmods.sources.upstream.limits import ResourceKind
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.proxy.http1 import MAX_HEAD_SIZE
+from tests.privacy import allow_all
 from tests.sources.upstream.raw_server import RawServer
 from tests.sources.upstream.world import QUICK
 
@@ -26,7 +27,7 @@ PLAIN = OK + b"Content-Length: 9\r\n\r\nmodule x\n"
 
 
 async def fetch(server: RawServer, *, times: int = 1) -> tuple[list[bytes], ProxyClient]:
-    client = ProxyClient(HostReachability(), limits=QUICK, environ={}, netrc={})
+    client = ProxyClient(HostReachability(), clearance=allow_all, limits=QUICK, environ={}, netrc={})
     try:
         return [await client.get(server.url, "x/@v/v1.0.0.mod", ResourceKind.MOD) for _ in range(times)], client
     finally:
@@ -166,7 +167,7 @@ async def test_tls_body_without_a_length_requires_close_notify(tmp_path: Path, *
         listeners = await nursery.start(partial(trio.serve_tcp, serve, 0, host="127.0.0.1"))
         url = f"https://127.0.0.1:{listeners[0].socket.getsockname()[1]}"
         environ = {"SSL_CERT_FILE": str(tmp_path / "ca.pem")}
-        client = ProxyClient(HostReachability(), limits=QUICK, environ=environ, netrc={})
+        client = ProxyClient(HostReachability(), clearance=allow_all, limits=QUICK, environ=environ, netrc={})
         if sends_close_notify:
             assert await client.get(url, "x/@v/v1.0.0.mod", ResourceKind.MOD) == b"module x\n"
         else:
@@ -188,7 +189,9 @@ async def test_tls_body_without_a_length_requires_close_notify(tmp_path: Path, *
 async def test_date_header_reveals_clock_error(headers: bytes, error: float | None) -> None:
     now = 1_796_122_800.0  # 11:00 UTC on the same day
     async with RawServer(OK + headers + b"Content-Length: 9\r\n\r\nmodule x\n").running() as server:
-        client = ProxyClient(HostReachability(), limits=QUICK, environ={}, netrc={}, clock=lambda: now)
+        client = ProxyClient(
+            HostReachability(), clearance=allow_all, limits=QUICK, environ={}, netrc={}, clock=lambda: now
+        )
         await client.get(server.url, "x/@v/v1.0.0.mod", ResourceKind.MOD)
         client.close()
     assert [host.clock_error for host in client.statistics()] == [error]

@@ -22,6 +22,7 @@ from p2pmods.sources.upstream.proxy.url import parse_request_url
 from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults as faults
 from tests.polling import wait_until
+from tests.privacy import allow_all
 from tests.sources.upstream.world import QUICK, ZIP
 
 
@@ -79,7 +80,9 @@ async def test_connection_closed_by_the_server_is_replaced(client: ProxyClient) 
 
 
 async def test_connection_is_closed_after_the_idle_timeout(fake: FakeUpstream) -> None:
-    client = ProxyClient(HostReachability(), limits=replace(QUICK, idle_timeout=0), environ={}, netrc={})
+    client = ProxyClient(
+        HostReachability(), clearance=allow_all, limits=replace(QUICK, idle_timeout=0), environ={}, netrc={}
+    )
     fake.files = {f"/x/@v/v1.{n}.0.mod": b"module x\n" for n in range(3)}
     for path in fake.files:
         assert await client.get(fake.url, path.removeprefix("/"), ResourceKind.MOD)
@@ -89,7 +92,7 @@ async def test_connection_is_closed_after_the_idle_timeout(fake: FakeUpstream) -
 
 async def test_expired_connection_is_closed_without_another_request(fake: FakeUpstream) -> None:
     limits = replace(QUICK, idle_timeout=0.05, probe_interval=0.01)
-    client = ProxyClient(HostReachability(), limits=limits, environ={}, netrc={})
+    client = ProxyClient(HostReachability(), clearance=allow_all, limits=limits, environ={}, netrc={})
     fake.files = {"/x/@v/v1.0.0.mod": b"module x\n"}
     async with trio.open_nursery() as nursery:
         await nursery.start(OutageProbe(client).run)

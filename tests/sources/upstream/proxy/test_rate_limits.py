@@ -21,6 +21,7 @@ from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.proxy.response_classification import ResponseHead, retry_after
 from p2pmods.sources.upstream.sink import BytesSink
+from tests.privacy import allow_all
 
 LIMITS = UpstreamLimits()
 QUOTA = 100  # requests in a minute
@@ -35,7 +36,12 @@ class Host:
         self.accepted = []
         self.rejected = []
         self.client = ProxyClient(
-            HostReachability(), limits=LIMITS, environ={}, netrc={}, random_fraction=random.Random(1).random
+            HostReachability(),
+            clearance=allow_all,
+            limits=LIMITS,
+            environ={},
+            netrc={},
+            random_fraction=random.Random(1).random,
         )
         pool = self.client._pool
         pool.acquire, pool.send_request, pool.release = self._nothing, self._respond, lambda *_: None

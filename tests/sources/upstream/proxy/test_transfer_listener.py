@@ -16,6 +16,7 @@ from p2pmods.sources.upstream.proxy.goauth import authorization, basic_auth
 from p2pmods.sources.upstream.sink import BytesSink, TransferListener
 from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults as faults
+from tests.privacy import allow_all
 from tests.sources.upstream.world import QUICK, WIDGET, ZIP
 
 if TYPE_CHECKING:
@@ -39,7 +40,9 @@ async def reported_servers(
 ) -> list[Any]:
     """Fetch a zip, and return the servers that were reported for each response body."""
     listener = RecordingListener()
-    client = ProxyClient(HostReachability(), limits=QUICK, environ=environ or {}, netrc=netrc or {})
+    client = ProxyClient(
+        HostReachability(), clearance=allow_all, limits=QUICK, environ=environ or {}, netrc=netrc or {}
+    )
     try:
         await client.fetch(url, FileKey(WIDGET, FileKind.ZIP).url_path, ResourceKind.ZIP, BytesSink(), listener)
     finally:

@@ -17,6 +17,7 @@ from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.proxy.uplink import MAX_DELAY
+from tests.privacy import allow_all
 
 BASE = "https://proxy.invalid"
 CONTENT = b"PK\x03\x04" + Random(1).randbytes(8_000_000)
@@ -30,7 +31,9 @@ class Link:
         self.rate, self.round_trip, self.has_ranges = mbit * 125_000, round_trip, has_ranges
         self.free_at = self.sent = self.connections = 0
         self.requested = []
-        self.client = ProxyClient(HostReachability(), limits=UpstreamLimits(), environ={}, netrc={})
+        self.client = ProxyClient(
+            HostReachability(), clearance=allow_all, limits=UpstreamLimits(), environ={}, netrc={}
+        )
         self.client._pool._open = self._open
 
     async def _open(self, _url, watchdog):

@@ -43,6 +43,7 @@ from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults as faults
 from simulations.virtual.git_repos import GitHost, git
 from tests.polling import wait_until
+from tests.privacy import allow_all
 from tests.scripts import require_git
 from tests.sources.upstream.vcs.clients import V1, WIDGET, fetch, resolve_nothing
 from tests.sources.upstream.world import QUICK, accept_any, upstream
@@ -405,7 +406,11 @@ async def test_unresponsive_vcs_host_fails_the_request(
 
     monkeypatch.setattr(trio.socket, "getaddrinfo", getaddrinfo)
     client = ProxyClient(
-        HostReachability(), limits=replace(QUICK, unresponsive_timeout=0.1, connect_timeout=0.3), environ={}, netrc={}
+        HostReachability(),
+        clearance=allow_all,
+        limits=replace(QUICK, unresponsive_timeout=0.1, connect_timeout=0.3),
+        environ={},
+        netrc={},
     )
     go, guard = Path(program(tmp_path, "time.sleep(600)")), InternalHostGuard(environ={}, resolve=resolve_nothing)
     vcs = VersionControl(

@@ -28,6 +28,7 @@ from p2pmods.sources.upstream.vcs.client import VcsLimits, VersionControl
 from p2pmods.sources.upstream.vcs.routes import TURN_INTERVAL, InspectionQueue, RouteFinder, TcpRoute, _unanswered
 from simulations.virtual.git_repos import GitHost
 from tests.polling import wait_until
+from tests.privacy import allow_all
 from tests.scripts import require_git
 from tests.unresponsive_host import unresponsive_listener
 
@@ -56,7 +57,7 @@ Host piped
 async def open_vcs(tmp_path: Path) -> AsyncIterator[tuple[VersionControl, ProxyClient]]:
     require_git()
     limits = replace(UpstreamLimits(), unresponsive_timeout=0.1)
-    client = ProxyClient(HostReachability(), limits=limits, environ={}, netrc={})
+    client = ProxyClient(HostReachability(), clearance=allow_all, limits=limits, environ={}, netrc={})
     vcs = VersionControl(
         None,
         tmp_path / "vcs",
@@ -150,7 +151,9 @@ async def test_runs_are_inspected_in_turn_until_there_is_trouble(autojump_clock,
 
 
 async def test_insecure_discovery_is_one_route_that_responds_if_either_port_does() -> None:
-    checker = ProxyClient(HostReachability(), limits=UpstreamLimits(), environ={}, netrc={}).host_checker
+    checker = ProxyClient(
+        HostReachability(), clearance=allow_all, limits=UpstreamLimits(), environ={}, netrc={}
+    ).host_checker
     with unresponsive_listener() as https, socket.create_server(("127.0.0.1", 0)) as http:
         route = TcpRoute(*https.getsockname(), fallback_ports=(http.getsockname()[1],))
         dialing = SimpleNamespace(status=psutil.CONN_SYN_SENT, raddr=http.getsockname())
@@ -198,7 +201,7 @@ async def test_route_that_has_always_been_slow_can_finish_during_another_outage(
         async def test(self, _watchdog: object) -> None:
             await trio.sleep(1.2)
 
-    client = ProxyClient(HostReachability(), limits=UpstreamLimits(), environ={}, netrc={})
+    client = ProxyClient(HostReachability(), clearance=allow_all, limits=UpstreamLimits(), environ={}, netrc={})
     with fail_fast(3):
         await client.host_checker.watch_route(SlowTunnel(), trio.Event())
         client.reachability.mark_unresponsive("proxy.example.com:443", started=trio.current_time())

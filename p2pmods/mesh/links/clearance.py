@@ -1,0 +1,102 @@
+"""Find the module paths in a message, so that a link can withhold those that its peer must not see.
+
+A link checks each message as it encodes it, after dialing and after the wait for a request slot. Every text field
+counts as a module path unless it is listed here, so a new message is checked without being declared. The body that
+follows a response is opaque to the link, and its handler decides who gets it.
+"""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final, get_args
+
+import attrs
+
+from p2pmods.base.errors import PeerRefused
+from p2pmods.protocol.buildcache import STDLIB
+from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from contextlib import AbstractContextManager
+
+# The text fields that are not module paths: in any message, and in one class.
+_OTHER_TEXT: Final = frozenset({"node", "node_id", "home", "fetcher", "revoked", "version", "versions", "database"})
+_OTHER_TEXT_BY_CLASS: Final = {
+    "Announcement": ("team", "tag", "platform"),
+    "Claim": ("avoid", "claimant"),
+    "CompiledPackage": ("package",),  # It is inside `module`.
+    "Endpoint": ("host",),
+    "Entry": ("signer",),
+    "Identify": ("name",),
+    "RouteStatus": ("via_git",),  # the team's own patterns
+    "UnsignedReply": ("mod_hashes", "zip_hashes"),
+}
+
+_delegated_check: Final[ContextVar[Callable[[], bool] | None]] = ContextVar("delegated_check", default=None)
+
+
+class MessageWithheld(PeerRefused):
+    """A message was not sent, because it names a private module. As with a refusal, the peer is not to blame."""
+
+    def __init__(self, node_id: str) -> None:
+        super().__init__(node_id, FIRST_MESSAGE_CODE, "private module paths are not sent to this peer")
+
+
+def is_cleared(message: object, may_send: Callable[[object], bool]) -> bool:
+    """Return whether the calling task may send `message` over a link that has the rule `may_send`."""
+    check = _delegated_check.get()
+    return may_send(message) if check is None else check()
+
+
+@contextmanager
+def cleared_by(check: Callable[[], bool]) -> Iterator[None]:
+    """Let `check` decide in this block and the tasks started in it, because they send the messages of others."""
+    token = _delegated_check.set(check)
+    try:
+        yield
+    finally:
+        _delegated_check.reset(token)
+
+
+def passing_on() -> AbstractContextManager[None]:
+    """Return a context for forwarding a peer's request within its swarm.
+
+    The paths are that peer's. Withholding them would fail its request, and show it this node's patterns.
+    """
+    return cleared_by(lambda: True)
+
+
+def module_paths(value: object) -> Iterator[str]:
+    """Yield the module paths in a message, or in one of its fields."""
+    if isinstance(value, str):
+        if value != STDLIB:
+            yield value.partition("@")[0]
+    elif isinstance(value, tuple):
+        for item in value:
+            yield from module_paths(item)
+    else:
+        kind: type = type(value)
+        for name in path_fields(kind):
+            yield from module_paths(getattr(value, name))
+
+
+def names_no_module(message: object) -> bool:
+    """The rule of a pool that has no use for module paths."""
+    return not any(module_paths(message))
+
+
+@cache
+def path_fields(kind: Any) -> tuple[str, ...]:
+    """Return the fields of a message or part that can contain a module path."""
+    if not attrs.has(kind):
+        return ()
+    other_text = _OTHER_TEXT.union(_OTHER_TEXT_BY_CLASS.get(kind.__name__, ()))
+    fields = attrs.fields(attrs.resolve_types(kind))
+    return tuple(field.name for field in fields if field.name not in other_text and _can_hold_path(field.type))
+
+
+def _can_hold_path(kind: Any) -> bool:
+    return kind is str or bool(path_fields(kind)) or any(map(_can_hold_path, get_args(kind)))
