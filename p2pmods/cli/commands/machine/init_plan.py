@@ -16,6 +16,7 @@ from p2pmods.cli.installer.go.goproxy import require_effect
 from p2pmods.cli.installer.machine import Machine
 from p2pmods.cli.installer.plan import Difference, plan_go
 from p2pmods.cli.installer.service.lingering import planned_step
+from p2pmods.cli.installer.service.settings import settings_for
 from p2pmods.cli.installer.service_plan import plan_service
 from p2pmods.cli.installer.wanted import Goal
 from p2pmods.config.build_cache_switch import is_on
@@ -128,6 +129,8 @@ class Plan:
             yield "Download and keep your projects' modules, so that they build offline."
         if not config.listen.is_loopback or config.tls_cert is not None:
             yield "Connect to no peers. Your settings still let other machines use the node."
+        elif self.public is False and settings_for(config.data) is not None:
+            yield "Close your node to the LAN. It stops sharing with the peers that it has now."
         else:
             yield "Keep the node closed to the LAN and in no team."
 

@@ -42,7 +42,7 @@ async def test_start_says_that_it_opens_the_node_and_on_closes_it_only_with_cons
     assert "open to the LAN" in await succeeds(ann, "start")
     await succeeds(ann, "on")
     assert ann.node().get("status")["peer"] is not None
-    await ann.set_up("on")
+    assert "Close your node to the LAN" in await ann.set_up("on")
     assert ann.node().get("status")["peer"] is None
     assert "open to the LAN" not in await succeeds(ann, "start")
 
