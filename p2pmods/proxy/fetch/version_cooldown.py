@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from p2pmods.config.privacy import Privacy
     from p2pmods.proxy.fetch.fetcher import Fetcher
     from p2pmods.proxy.fetch.limits import SearchLimits
-    from p2pmods.sources.sumdb_client.interface import SumdbClient
+    from p2pmods.sources.sumdb_client.interface import Proof, SumdbClient
     from p2pmods.sources.upstream.goproxy_list import Upstream
 
 # How many minor versions below the newest visible one are also checked for recent patches.
@@ -134,14 +134,22 @@ class Cooldown:
         growth, today = self._sumdb.growth, self._today()
         oldest = growth.first_day(0, today=today)
         with trio.move_on_after(self._limits.age_timeout):
-            if oldest is None or today <= oldest + self._days or not self._privacy.may_ask_sumdb(module.path):
+            if oldest is None or today <= oldest + self._days or self._privacy.is_unchecked(module.path):
                 return Age(await self._info_day(module))
             try:
-                record = (self._sumdb.cached_proof(module) or await self._sumdb.prove(module)).record_id
+                record = (self._sumdb.cached_proof(module) or await self._prove(module)).record_id
             except (SourceError, SumdbError):
                 return Age(None)
             return Age(self._sumdb.growth.first_day(record, today=today), record)
         return Age(None)
+
+    async def _prove(self, module: ModuleVersion) -> Proof:
+        """Look up a version for the calling command, to which the patterns of other commands do not apply."""
+        privacy = self._privacy
+        if privacy.may_ask_sumdb(module.path):
+            return await self._sumdb.prove(module)
+        with privacy.forwarding_lookup(module.path, privacy.may_forward_lookup):
+            return await self._sumdb.prove(module)
 
     async def report(self, module: ModuleVersion) -> CooldownReport | None:
         """Return `cooldown` of `why --json`, or None if the version is not hidden or its age is unknown."""

@@ -23,7 +23,7 @@ from p2pmods.sources.sumdb_client.interface import NoSumdb
 from p2pmods.store.trust.evidence import Source, SourceKind
 from p2pmods.testing.upstream_exchange import Fault, UpstreamExchange, send
 from simulations import upstream_faults as faults
-from tests.go_commands import run_go
+from tests.go_commands import go, project, run_go
 from tests.privacy import FixedPrivacy
 from tests.proxy.fetch.dated_versions import LATEST, LIST, ago, listed, publish, set_info_time, widget
 from tests.proxy.limits import QUICK_RETRIES
@@ -56,6 +56,18 @@ async def test_version_with_a_young_record_is_hidden_regardless_of_its_info(worl
         assert await listed(node) == "v1.0.0 v1.1.0 v1.2.0"
     async with world.node() as node:
         assert await listed(node) == "v1.0.0 v1.1.0 v1.2.0"
+
+
+@pytest.mark.slow
+@pytest.mark.go
+async def test_patterns_of_another_command_do_not_let_a_backdated_version_through(world: World) -> None:
+    publish(world, "v1.0.0")
+    backdate_log(world, days=8)
+    publish(world, "v1.1.0")
+    async with world.node(cooldown="7d") as node:
+        await node.control("POST", "sessions", {"private": [{"no_sumdb": WIDGET.path}]})
+        found = await go(node, project(world, []), f"list -m -versions {WIDGET.path}")
+        assert found.stdout.split()[1:] == [b"v1.0.0"]
 
 
 async def test_version_without_a_record_is_hidden(world: World) -> None:
