@@ -186,8 +186,8 @@ class Copier:
             return
         if not await trio.to_thread.run_sync(pinned.has_room_for_copy, max_size):
             raise StoreError("there is no room for more copies of private modules")
-        if await self._private_modules.copy(mesh, key, need.h1, self._foreground, max_size):
-            pinned.mark_expendable(key, need.h1)
+        mark = partial(pinned.mark_expendable, key, need.h1)
+        await self._private_modules.copy(mesh, key, need.h1, self._foreground, max_size, on_stored=mark)
 
     async def _copy_from_any_swarm(self, copy: QueuedVersion) -> None:
         failure = PeerError("", "no peer is online")

@@ -83,14 +83,22 @@ class PrivateModuleFetcher:
         return found
 
     async def copy(
-        self, mesh: Mesh, key: FileKey, h1: str, foreground: Foreground, max_size: float = math.inf
+        self,
+        mesh: Mesh,
+        key: FileKey,
+        h1: str,
+        foreground: Foreground,
+        max_size: float = math.inf,
+        on_stored: Callable[[], None] = lambda: None,
     ) -> bool:
         """Store a file that no build has requested under its hash, with its manifest. Return whether it arrived."""
 
         async def accept(spool: Spool, source: Source) -> FetchResult:
             if spool.size > max_size:
                 raise Unavailable(source.id, "the file is larger than announced")
-            return await self._ingester.ingest_pinned(key, spool.content(), source, h1)
+            result = await self._ingester.ingest_pinned(key, spool.content(), source, h1)
+            on_stored()  # The task may be canceled during any later step.
+            return result
 
         receive = partial(receive_by_hash, self._ingester, mesh, key, h1, accept)
         if is_found := await foreground.run_yielding(receive) is not None:
