@@ -53,7 +53,7 @@ def test_failed_write_keeps_the_old_file(tmp_path: Path, monkeypatch: pytest.Mon
 @pytest.mark.skipif(not os.path.isdir("/dev/shm"), reason="needs a second disk")
 @pytest.mark.posix("symbolic links")
 def test_writing_does_not_continue_on_the_mount_point_of_an_unplugged_disk(tmp_path: Path) -> None:
-    with tempfile.TemporaryDirectory(dir="/dev/shm") as disk:
+    with tempfile.TemporaryDirectory(dir="/var/tmp" if tmp_path.is_relative_to("/dev/shm") else "/dev/shm") as disk:
         (tmp_path / "stick").symlink_to(disk)
         tree = ProxyTree(tmp_path / "stick")
         tree.write("a.com/@v/list", [b"v1.0.0"])

@@ -71,7 +71,7 @@ async def test_print_flag_prints_only_the_link(world: World, opened: list[str]) 
 def test_without_a_node_the_hint_says_how_to_start_one(opened: list[str]) -> None:
     result = p2pmods_in_process("open", env=DISPLAY_ENV)
     assert (result.status, opened) == (1, [])
-    assert "p2pmods start" in result.err
+    assert "p2pmods on" in result.err
 
 
 @pytest.mark.parametrize(
