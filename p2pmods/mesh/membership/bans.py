@@ -70,6 +70,9 @@ class PeerBans:
         """Return whether `node` is banned as a provider."""
         return self.providers.is_banned(node, now=trio.current_time())
 
+    def is_banned_for_bad_data(self, node: str) -> bool:
+        return self.providers.is_banned_for_bad_data(node, now=trio.current_time())
+
     def relay_only_nodes(self) -> frozenset[str]:
         """Return the nodes in `needs_relay` that still have no link."""
         return self.needs_relay.banned(now=trio.current_time()) - self._linked()

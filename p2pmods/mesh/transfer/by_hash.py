@@ -178,7 +178,9 @@ class HashClient:
 
     def _usable(self, nodes: Iterable[str], exclude: Collection[str]) -> list[str]:
         avoided = self._bans.unresponsive.banned(now=trio.current_time()) | self._bans.unreachable_nodes()
-        return [node for node in nodes if node not in avoided and node not in exclude]
+        candidates = (node for node in nodes if node not in avoided and node not in exclude)
+        # A provider that was banned only for a failed transfer is still asked, because it may have the only copy.
+        return [node for node in candidates if not self._bans.is_banned_for_bad_data(node)]
 
     async def _ask_all(
         self, nodes: Iterable[str], request: GetByHash, exclude: Collection[str], may_retry: bool = True

@@ -101,6 +101,9 @@ class BanList:
     def is_banned(self, node: str, *, now: float) -> bool:
         return self._until.get(node, now) > now
 
+    def is_banned_for_bad_data(self, node: str, *, now: float) -> bool:
+        return self._history.get(node, _History()).bad_data_until > now
+
     def avoided(self, *, now: float) -> frozenset[str]:
         """Return the peers to avoid: those that are banned and those that need a relay."""
         return self.banned(now=now) | self._relay_only()

@@ -357,3 +357,18 @@ async def test_teammate_that_sends_other_content_is_banned_as_a_provider(pair: H
     assert (await get(WIDGET, "zip")).status_code != 200
     assert pair.mesh.bans.is_banned(pair.eve.node_id)
     assert (await pair.ann.status())["alarms"] == []
+
+
+@pytest.mark.parametrize(
+    ("sent_bad_data", "age", "is_asked"), [(True, 0, False), (True, 600, True), (False, 0, True)]
+)
+async def test_only_a_current_ban_for_bad_data_stops_requests(
+    pair: HostilePair, sent_bad_data: bool, age: int, is_asked: bool
+) -> None:
+    pair.world.publish(recorded=False)
+    pair.world.upstream.remove(WIDGET)
+    pair.eve.links.on(GetByHash, sending(FileHead(None, None), pair.world.zips[WIDGET]))
+    pair.mesh.bans.providers.ban(pair.eve.node_id, now=trio.current_time() - age, sent_bad_data=sent_bad_data)
+    assert pair.mesh.bans.is_banned(pair.eve.node_id) == (age == 0)
+    get = await command(pair.ann, go_sum(pair.world))
+    assert (await get(WIDGET, "zip")).is_success == is_asked
