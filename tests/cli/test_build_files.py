@@ -55,13 +55,14 @@ def test_largest_file_is_checked(unit):
     assert not breaks_containers(text, is_strict=False)
 
 
-def test_envrc_above_a_known_project_is_named(tmp_path, monkeypatch):
+@pytest.mark.parametrize("file", [".envrc", "Makefile", "go.mk"])
+def test_file_above_a_known_project_is_named(tmp_path, monkeypatch, file):
     for name in ("repo/.git", "repo/api"):
         (tmp_path / name).mkdir(parents=True)
-    (tmp_path / "repo/.envrc").write_text(f'export GOPROXY="{OTHER}"\r\n')
+    (tmp_path / "repo" / file).write_text(f'export GOPROXY="{OTHER}"\r\n')
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(build_files, "known_projects", lambda _: [tmp_path / "gone", tmp_path / "repo/api"])
     for no_proxy, count in (("corp.example", 0), ("p2pmods", 1)):
         monkeypatch.setenv("GONOPROXY", no_proxy)
         findings = check_build_files(tmp_path, {"uses_node": True, "strict": True})
-        assert [".envrc sets GOPROXY" in finding.text for finding in findings] == [True] * count
+        assert [f"{file} sets GOPROXY" in finding.text for finding in findings] == [True] * count

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import base64
-import math
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -13,11 +11,10 @@ import trio
 from p2pmods.base.errors import PeerRefused
 from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.protocol.identity.key import format_key, parse_key
-from p2pmods.protocol.transfer.messages import ZIP, GetByHash, GetFile, GetManifest, ManifestConflict, ManifestReply
+from p2pmods.protocol.transfer.messages import ZIP, GetByHash, GetFile, GetManifest, ManifestReply
 from p2pmods.proxy.sharing.conflict_reports import ACCEPT_RATE_PER_PEER
 from p2pmods.store import pinned
-from p2pmods.store.trust.manifest import Manifest, sign_manifest
+from tests.mesh.conflict_reports import report_conflicts, signed, wait_alarms
 from tests.mesh.private_modules import LIB, TEAM, fetch_statuses, start
 from tests.mesh.private_swarms import join, wait_members
 from tests.polling import wait_until
@@ -25,7 +22,6 @@ from tests.store.module_caches import fill_module_cache
 from tests.world import WIDGET, Client, Cluster, World, noise, wait_until_connected, zip_h1
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
     from pathlib import Path
 
 pytestmark = pytest.mark.slow
@@ -151,39 +147,6 @@ async def test_why_lists_a_teammate_that_downloaded_part_of_a_private_zip(world:
         assert [upload["to"] for upload in (await ann.why(LIB))["given"]] == [eve.node_id], "during the download"
         await response.discard()
     assert (ann.node.config.data / "audit.jsonl").read_text().count('"given"') == 1
-
-
-def signed(module: ModuleVersion, seed: int) -> bytes:
-    """Return a manifest with fabricated hashes, signed by a fabricated key."""
-    h1 = f"h1:{base64.b64encode(bytes([seed]) * 32).decode()}"
-    return sign_manifest(Manifest(module, h1, h1), parse_key(format_key(bytes([seed]) * 32))).note
-
-
-async def report_conflicts(eve: Client, ann: Client, modules: Iterable[ModuleVersion]) -> None:
-    """Make Eve report to Ann that each of `modules` has been signed with two different contents."""
-    [mesh] = eve.node.swarms.meshes()[1:]
-    reports = [
-        ManifestConflict(module.path, module.version, signed(module, 1), signed(module, 2)) for module in modules
-    ]
-    while True:
-        link = mesh.links.table.find(ann.node_id)
-        for report in reports:
-            await mesh.links.notify(ann.node_id, report)
-        with suppress(PeerRefused):  # The response to a later request on the same link shows that they arrived.
-            await mesh.links.request(ann.node_id, GetFile("a.example/b", "v1.0.0", ZIP, 0), deadline=math.inf)
-        # Notifications are not acknowledged. If both nodes dialed at once, those on the duplicate link may be lost.
-        if mesh.links.table.find(ann.node_id) is link:
-            return
-
-
-async def wait_alarms(client: Client, count: int) -> list[str]:
-    """Wait until the node has at least `count` alarms, and return their IDs."""
-
-    async def alarm_ids() -> list[str]:
-        alarms = (await client.status())["alarms"]
-        return [alarm["id"] for alarm in alarms] if len(alarms) >= count else []
-
-    return await wait_until(alarm_ids, interval=0.02)
 
 
 async def test_fabricated_conflicts_raise_no_alarm_and_do_not_suppress_a_real_one(

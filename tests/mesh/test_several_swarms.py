@@ -14,14 +14,13 @@ from p2pmods.config.joined_swarms import PrivateSwarm, format_invite
 from p2pmods.config.values import parse_peers
 from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.go.gomod.module import FileKey, FileKind
-from p2pmods.node import swarm_runner, swarms
-from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.transfer import messages
 from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.testing.upstream_exchange import UpstreamExchange, send
 from simulations import upstream_faults as faults
 from tests.mesh.downloads import FROM_PEERS, download, fetch_all
 from tests.mesh.private_swarms import OFFICE, TEAM, address, get_zip, join, wait_members
+from tests.mesh.public_swarm import replace_public_swarm
 from tests.mesh.seed_progress import wait_copied
 from tests.polling import TIMEOUT, wait_until
 from tests.store.module_caches import fill_module_cache
@@ -40,10 +39,7 @@ SIZES = pytest.mark.parametrize("size", [100, 1_500_000], ids=["whole", "in piec
 
 @pytest.fixture(autouse=True)
 def stand_in_public_swarm(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Replace the public swarm with one that has a different secret and accepts the tests' checksum database."""
-    monkeypatch.setattr(swarm_runner, "PUBLIC", Swarm("public", b"\x01" * 32))
-    for module in (swarm_runner, swarms):
-        monkeypatch.setattr(module, "has_custom_sumdb", lambda _config: False)
+    replace_public_swarm(monkeypatch)
 
 
 def mesh_of(client: Client, name: str) -> Mesh:

@@ -2,20 +2,29 @@
 
 from __future__ import annotations
 
+import math
 import os
+import platform
+import socket
 from dataclasses import replace
+from urllib.parse import urlsplit
 
 import pytest
 
+from p2pmods.base.errors import PeerRefused
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.mesh import builders
+from p2pmods.protocol.replication.messages import GetCatalog
 from p2pmods.sources.sumdb_client.fork_detection import PeerHeadResult
 from p2pmods.sources.sumdb_client.limits import SumdbLimits
 from simulations import upstream_faults as faults
+from tests.builds.projects.samples import add_project
+from tests.mesh.link_traffic import record_link_traffic
+from tests.mesh.public_swarm import replace_public_swarm
 from tests.node.api.shares import cache
 from tests.polling import wait_until
 from tests.sources.upstream.vcs.metered_host import LIB, MeteredHost
-from tests.world import WIDGET
+from tests.world import WIDGET, wait_until_connected
 
 pytestmark = pytest.mark.slow
 
@@ -92,3 +101,47 @@ async def test_unused_node_sends_nothing_to_its_upstream(world):
     async with world.node(**world.meshed()) as node:
         await node.status()
     assert world.upstream.requests == []
+
+
+@pytest.fixture
+def destinations(monkeypatch):
+    """The hosts that this process looks up, and the addresses to which it connects or sends datagrams."""
+    found = set()
+
+    def watch(owner, name, position):
+        original = getattr(owner, name)
+
+        def record(*arguments, **options):
+            found.add(arguments[position])
+            return original(*arguments, **options)
+
+        monkeypatch.setattr(owner, name, record)
+
+    watch(socket, "getaddrinfo", 0)
+    watch(socket.socket, "connect", -1)
+    watch(socket.socket, "sendto", -1)
+    return found
+
+
+@pytest.mark.posix("a socket pair is a TCP connection on Windows")
+async def test_node_in_the_public_swarm_contacts_only_its_upstream(world, destinations, monkeypatch):
+    replace_public_swarm(monkeypatch)
+    async with world.node(mesh=True, mdns=False, peer_listen="127.0.0.1:0") as node:
+        assert node.node.mesh.policy.is_public
+        await cache(node, world.publish())
+        await node.status()
+    ports = urlsplit(world.upstream.url).port, node.http.base_url.port
+    assert destinations - {"127.0.0.1", b"127.0.0.1"} == {("127.0.0.1", port) for port in ports}
+
+
+async def test_public_peer_learns_nothing_of_the_operating_system(world, monkeypatch):
+    replace_public_swarm(monkeypatch)
+    traffic = record_link_traffic(monkeypatch)
+    public = {"mesh": True, "mdns": False, "peer_listen": "127.0.0.1:0", "replicate": "auto", "name": "laptop"}
+    async with world.node("ann", **public) as ann, world.node("eve", peers=[ann.peer], **public) as eve:
+        await wait_until_connected(ann, eve)
+        await add_project(world, ann, world.publish())
+        with pytest.raises(PeerRefused):
+            await eve.node.mesh.links.request(ann.node_id, GetCatalog(ann.node_id), deadline=math.inf)
+    assert traffic
+    assert platform.system().lower().encode() not in traffic.lower()

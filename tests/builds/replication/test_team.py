@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from dataclasses import replace
 
@@ -15,6 +16,7 @@ from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.mesh.links.incoming_request import PeerRequest
 from p2pmods.mesh.team.roster import catalogs_path
 from p2pmods.protocol.transfer.survey_messages import Survey
+from simulations.virtual.git_repos import git
 from tests.builds.projects.samples import QUICK, add_project, project_files, wait_summary, write_files
 from tests.builds.replication.replicas import (
     AGREED,
@@ -27,6 +29,7 @@ from tests.builds.replication.replicas import (
     wait_kept,
     wait_private_copy,
 )
+from tests.go_commands import go
 from tests.mesh.link_traffic import record_link_traffic
 from tests.mesh.private_modules import LIB, TEAM, fetch_statuses
 from tests.mesh.team.rotation import team_mesh
@@ -289,3 +292,20 @@ async def test_projects_survive_a_rotation_and_are_forgotten_with_the_team(world
     await wait_copies(ann, 2)
     await bob.control("DELETE", f"swarms/{TEAM.name}")
     await wait_until(lambda: not catalogs_path(bob.node.config.data, TEAM.name).exists())
+
+
+@pytest.mark.go
+async def test_teammates_get_no_command_source_branch_or_whole_go_sum(world, cluster, monkeypatch):
+    traffic = record_link_traffic(monkeypatch)
+    files = project_files(world, world.publish()) | {"main.go": "package nightingale\n"}
+    files["go.sum"] += go_sum(world, world.publish(ModuleVersion("other.example/nightingale", "v1.0.0")))
+    shop = write_files(world.directory / "shop", files)
+    git(shop, "init", "--initial-branch=nightingale")
+    git(shop, "add", ".")
+    git(shop, "commit", "--message=nightingale")
+    ann = await start(cluster, "ann", no_sumdb="corp.example,other.example", environ={"PATH": os.environ["PATH"]})
+    bob = await start(cluster, "bob", ann)
+    await go(ann, shop, f"list -tags=nightingale {WIDGET.path}", TOKEN="nightingale")
+    await wait_kept(bob, WIDGET)
+    assert WIDGET.path.encode() in traffic
+    assert b"nightin" not in traffic

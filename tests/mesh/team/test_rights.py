@@ -6,14 +6,17 @@ import pytest
 import trio
 
 from p2pmods.base.errors import PeerError, UserError
+from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.protocol.transfer.messages import GetVersions
+from tests.mesh.conflict_reports import report_conflicts, wait_alarms
 from tests.mesh.private_modules import LIB, fetch_statuses
 from tests.mesh.private_swarms import wait_members
-from tests.mesh.team.administration import create, invite, remove, start, sync
+from tests.mesh.team.administration import create, invite, membership, remove, start, sync
 from tests.mesh.team.rotation import team_mesh
 from tests.polling import TIMEOUT, wait_until
 from tests.sessions import command, go_sum
 from tests.store.module_caches import fill_module_cache
+from tests.world import WIDGET
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_contact_wait", "wait_for_slow_members")]
 
@@ -73,3 +76,28 @@ async def test_removed_machine_cannot_return_as_a_ci_job_with_the_new_secret(clu
     [ticket] = [signed.body.id for signed in document.invitations if signed.body.label]
     assert document.may_link("another machine", secret, ticket)
     assert not document.may_link(eve.node_id, secret, ticket)
+
+
+@pytest.mark.parametrize("text", ['sumdb = "off"', 'no_sumdb = "*"', 'private = "example.org"'])
+async def test_no_policy_turns_off_verification(world, cluster, text):
+    world.publish()
+    world.publish(WIDGET, b"package tampered\n", recorded=False)
+    ann, bob, _ = await create(cluster, "bob")
+    before = await membership(bob)
+    await ann.node.swarms.administration("office").set_policy(text)
+    after = await membership(bob)
+    assert any(after[key] != before[key] for key in ("policy_problem", "unaccepted"))
+    assert (await bob.file(WIDGET, "zip")).status_code == 403
+
+
+async def test_conflict_report_of_a_ci_job_raises_no_alarm(world, cluster):
+    other = ModuleVersion(LIB.path, "v1.3.0")
+    ann, bob, _ = await create(cluster, "bob", patterns="corp.example", **PRIVATE)
+    job = await start(cluster, "job", swarm=await invite(ann, label="ci"), **PRIVATE)
+    await wait_members(job, 2)
+    for reporter, module in ((job, other), (bob, LIB)):
+        world.publish(module, recorded=False)
+        assert (await ann.file(module, "zip")).status_code == 200
+        await ann.node.commands.wait_written()
+        await report_conflicts(reporter, ann, [module])
+    assert await wait_alarms(ann, 1) == [f"signed:{LIB}"]

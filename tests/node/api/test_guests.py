@@ -381,3 +381,7 @@ async def test_guest_cannot_read_a_local_directory_in_goproxy(world):
     ):
         assert (await guest.get(url_of(WIDGET))).status_code == 404
         assert (await node.file(WIDGET, "zip")).status_code == 200
+
+
+def test_default_limit_is_the_documented_one():
+    assert ApiLimits().max_guest_bytes == 4 * 1024**3

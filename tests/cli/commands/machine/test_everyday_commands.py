@@ -301,6 +301,9 @@ async def test_unfreeze_lets_the_node_verify_again_and_keeps_the_evidence(
         sandbox.add(LATER)
     monkeypatch.setattr(sandbox.upstream, "_sumdb", fork.respond)
     assert (await ann.run("get", str(LATER))).status
+    if trust == "local":
+        await succeed(ann, "alarms", "unfreeze", "--yes")
+        assert (await ann.run("get", str(LATER))).status, "the log was kept, so the fork freezes it again"
     evidence = sorted((ann.data / "evidence").iterdir())
     assert (await ann.run("alarms", "unfreeze")).status == 2, "it asks first"
     monkeypatch.setattr(sandbox.upstream, "_sumdb", (real if trust == "local" else fork).respond)
