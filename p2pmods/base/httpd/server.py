@@ -137,9 +137,9 @@ class Server:
         sockets = tuple(listeners)
         self._context.clock = trio.current_time()
         async with trio.open_nursery() as nursery:
-            connections: Tasks = await nursery.start(self._run_connection_nursery)
-            self._connection_tasks = connections
             try:
+                connections: Tasks = await nursery.start(self._run_connection_nursery)
+                self._connection_tasks = connections
                 async with trio.open_nursery() as accepting:
                     for listener in sockets:
                         accepting.start_soon(self._accept, listener, connections)

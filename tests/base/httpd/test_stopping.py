@@ -8,8 +8,10 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
+from p2pmods.base.httpd.listening import listen
 from p2pmods.base.httpd.message import Request, Response
 from p2pmods.base.httpd.parser import ServerLimits
+from p2pmods.base.httpd.server import Server
 from tests.base.httpd.world import HOST, hello, serving
 
 if TYPE_CHECKING:
@@ -106,3 +108,15 @@ async def test_full_server_serves_only_urgent_requests() -> None:
             async with world.client() as client:
                 response = await client.get(path)
                 assert (response.status, response.headers["connection"]) == (status, "close")
+
+
+@pytest.mark.parametrize("steps", range(4))
+async def test_a_server_that_is_canceled_while_it_starts_closes_its_listener(steps: int) -> None:
+    [listener] = await listen("127.0.0.1", 0)
+    with listener:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(Server(hello, limits=LIMITS).run, [listener])
+            for _ in range(steps):
+                await trio.lowlevel.checkpoint()
+            nursery.cancel_scope.cancel()
+        assert listener.fileno() == -1
