@@ -262,6 +262,8 @@ def _connect_upstream(upstream: str, router: str) -> None:
         _configure(router, "outside", f"{router_address}/24")
     _run("ip", "-n", upstream, "route", "add", "default", "via", _ROUTER_OUTSIDE)
     _run("ip", "-n", router, "link", "add", "room", "type", "bridge", "mcast_snooping", "0")
+    # A bridge otherwise takes the address of one of its ports. When that host leaves, the others lose their gateway.
+    _run("ip", "-n", router, "link", "set", "room", "address", "02:00:00:00:00:01")
     _configure(router, "room", f"{_ROUTER_INSIDE}/24")
     _run("ip", "netns", "exec", router, "sysctl", "-qw", "net.ipv4.ip_forward=1")
 

@@ -225,8 +225,6 @@ def open_site(
         shutil.copytree(catalog.modules.resolve(), base / "modules", copy_function=os.symlink)
         (base / "modules" / OTHER_PROXY).symlink_to(".")
         lab.router.run("nft", _HOME_FIREWALL)
-        # A bridge otherwise takes the address of one of its ports, and changes it when that laptop leaves.
-        lab.router.run("ip", "link", "set", "room", "address", "02:00:00:00:00:01")
         repositories.mkdir()
         logins = Logins(repositories, ssh)
         machines = {}
