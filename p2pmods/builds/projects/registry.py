@@ -163,6 +163,7 @@ class Projects:
         self, data: Path, clock: Callable[[], float], limits: ProjectLimits, *, is_followed: bool = False
     ) -> None:
         self.version = 0
+        self.on_git_download: Listeners[[]] = Listeners()  # called after `go` has used Git in one of the projects
         self.missing: set[str] = set()
         self.exclusions = Exclusions()
         self.platforms: frozenset[str] = frozenset()  # those that teammates use, as GOOS-GOARCH

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import structlog
 import trio
 
+from p2pmods.base.concurrency.race import Attempt, race
 from p2pmods.base.concurrency.request_context import FetchPurpose
 from p2pmods.base.concurrency.supervision import stop_if_cancelled
 from p2pmods.base.concurrency.ticks import next_tick
@@ -152,16 +153,26 @@ class CacheFiller:
         self._limits = limits
         self._asked_at: dict[FileKey, float] = {}  # when the team was asked for each `.info` that is still missing
         self._watched: dict[Path, int] = {}  # the modification time of each directory that has wanted files
+        self._downloaded = trio.Event()
+        projects.on_git_download.append(self._on_git_download)
+
+    def _on_git_download(self) -> None:
+        self._downloaded.set()
 
     async def run(self) -> None:
         """Fill the caches whenever something has changed, until canceled."""
         state: object = None
         while True:
-            await trio.sleep_until(next_tick(self._limits.poll_interval))
-            if not await self._have_caches_changed():
+            with trio.move_on_at(next_tick(self._limits.poll_interval)):
+                await self._downloaded.wait()
+            if not self._downloaded.is_set() and not await self._have_caches_changed():
                 if state == self._state():
                     continue
-                await self._gate.wait_idle()
+                events: list[Attempt[object]] = [Attempt(self._gate.wait_idle, 0), Attempt(self._downloaded.wait)]
+                await race(events)
+            if self._downloaded.is_set():  # Go's cache may have the only copy, so this does not wait for its turn.
+                self._downloaded = trio.Event()
+                await trio.to_thread.run_sync(self._follower.check_trees)
             state = self._state()
             try:
                 await self._fill()

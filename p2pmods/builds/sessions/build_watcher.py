@@ -26,7 +26,7 @@ from p2pmods.base.concurrency.supervision import open_tasks, supervised
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import StoreError, UserError, leaf_exceptions
 from p2pmods.builds.buildcache.command_history import Period
-from p2pmods.builds.buildcache.go_build_query import NoCache, NotShared, describe_build
+from p2pmods.builds.buildcache.go_build_query import NoCache, NotShared, compiles, describe_build
 from p2pmods.builds.buildcache.service import BuildProcess
 from p2pmods.builds.sessions.build_processes import BuildScanner, temporary_directory, wait_for_exit
 from p2pmods.builds.sessions.build_start_detector import (
@@ -129,7 +129,17 @@ class BuildWatcher:
             await self._clones_used.wait()
             self._clones_used = trio.Event()
             for download in await trio.to_thread.run_sync(partial(scanner.scan, is_full=False)):
-                self._record_project(download, tasks)
+                tasks.start_soon(self._follow_download, download, limits)
+
+    async def _follow_download(self, download: RunningBuild, limits: ProjectLimits) -> None:
+        """Record the command's project, and report when its downloads are over."""
+        if not self._adds_project(download):
+            return
+        await self._go_sessions.record_build(download.command, download.program)
+        while await trio.to_thread.run_sync(download.is_compiling):
+            if await wait_for_exit(download.process, limits.build_poll_interval):
+                break
+        self._go_sessions.record_git_download()
 
     async def _watch_projects(self, tasks: Tasks, limits: ProjectLimits) -> None:
         """Record the project of each new build, and track the build without a history. Runs until canceled."""
@@ -185,7 +195,8 @@ class BuildWatcher:
         """Start the tasks for a new build. `period` is its entry for the history, unless packages are not shared."""
         finished = trio.Event()
         urls = self._node_urls(build)
-        self._record_project(build, tasks)
+        if self._project_limits is not None and self._adds_project(build):
+            tasks.start_soon(self._go_sessions.record_build, build.command, build.program)
         if period is not None:
             self._cache.history.add(period)
         if period is not None or urls:
@@ -198,11 +209,10 @@ class BuildWatcher:
         proxies = re.split("[,|]", build.command.settings.get("GOPROXY", ""))
         return list(filter(self._addresses.matches, proxies)) if build.is_local else []
 
-    def _record_project(self, build: RunningBuild, tasks: Tasks) -> None:
+    def _adds_project(self, build: RunningBuild) -> bool:
         urls = self._node_urls(build)
         # `p2pmods run` has recorded its project already, and has changed the command's private patterns.
-        if urls and self._project_limits is not None and not any(f"/{TOKEN_PREFIX}" in url for url in urls):
-            tasks.start_soon(self._go_sessions.record_build, build.command, build.program)
+        return bool(urls) and not any(f"/{TOKEN_PREFIX}" in url for url in urls)
 
     async def _track(self, build: RunningBuild, period: Period | None, finished: trio.Event) -> None:
         """Extend the build's period, if it has one, while it compiles. Then set `finished`."""
@@ -261,7 +271,7 @@ class BuildWatcher:
 
 def _downloads_for_project(command: GoCommand) -> bool:
     may_download = command.name in ("get", "list") or command.name.startswith(("mod ", "work "))
-    return may_download and command.loads_project
+    return compiles(command) or (may_download and command.loads_project)
 
 
 def _find_builds(scanner: BuildScanner, expected: int) -> list[RunningBuild]:

@@ -420,6 +420,10 @@ class GoSessions:
         if not self._is_own_command(command):
             await self._project_reader.read(command.directory, partial(self._record_build, command, program))
 
+    def record_git_download(self) -> None:
+        """Report that a command has finished getting modules from Git by itself."""
+        self._projects.on_git_download.notify()
+
     def _record_build(self, command: GoCommand, program: Path) -> None:
         with suppress(P2pmodsError, OSError):
             if (files := command.find_files()) is not None:

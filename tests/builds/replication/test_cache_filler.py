@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import random
 import shutil
+from dataclasses import replace
 from itertools import count
 
 import pytest
 
+from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.replication.cache_filler import CacheFiller
 from p2pmods.config import off_record
 from p2pmods.go.gomod.h1 import hash_go_mod
@@ -80,6 +82,18 @@ async def test_what_go_has_fetched_reaches_the_module_cache_of_a_teammate(world,
     for name in ("cleaned", "cleaned again"):
         await wait_until(lambda: {key: path.read_bytes() for key, path in cache.scan()} == expected)
         cache.directory.rename(world.directory / name)
+
+
+async def test_a_version_from_git_is_kept_as_soon_as_its_command_ends(world, cache):
+    world.limits = replace(world.limits, projects=ProjectLimits(follow_interval=86400, poll_interval=86400))
+    world.publish(LIB, recorded=False)
+    world.upstream.remove(LIB)
+    async with world.node(replicate="own", private="corp.example", module_cache=str(cache.directory)) as node:
+        directory = await add_project(world, node, mode=via_git(cache))
+        fill_module_cache(world, cache.directory, LIB)
+        write_files(directory, project_files(world, LIB))
+        node.node.commands.projects.projects.on_git_download.notify()
+        await wait_kept(node, LIB)
 
 
 async def test_a_teammate_gets_the_credit_only_when_go_unpacks_the_zip(world, cluster, cache):

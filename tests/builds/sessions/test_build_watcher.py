@@ -106,7 +106,10 @@ async def test_command_that_only_talks_to_git_adds_its_project(world, monkeypatc
     cache = world.directory / "not" / "created" / "yet"
     environ = {"PATH": f"{git.parent}:{os.environ['PATH']}", "GOMODCACHE": str(cache)}
     async with world.node(replicate="own", environ=environ) as node:
+        ended = []
+        node.node.commands.projects.projects.on_git_download.append(lambda: ended.append(True))
         for name in ("first", "after-clean"):
+            ended.clear()
             mine = project(world, [], name)
             done = mine / "done"
             get = partial(go, node, mine, "get github.com/corp/lib@v1.0.0", check=False)
@@ -116,5 +119,6 @@ async def test_command_that_only_talks_to_git_adds_its_project(world, monkeypatc
                     await wait_until(partial(node.node.commands.projects.projects.find, str(mine)))
                 finally:
                     done.touch()
+            await wait_until(lambda: ended)
             shutil.rmtree(cache)
         assert (await node.status())["commands"] == []
