@@ -93,7 +93,7 @@ async def test_a_version_from_git_is_kept_as_soon_as_its_command_ends(world, cac
         fill_module_cache(world, cache.directory, LIB)
         write_files(directory, project_files(world, LIB))
         node.node.commands.projects.projects.on_git_download.notify()
-        await wait_kept(node, LIB)
+        await wait_until(lambda: has(node, LIB) and has(node, LIB, "mod"))
 
 
 async def test_a_teammate_gets_the_credit_only_when_go_unpacks_the_zip(world, cluster, cache):
