@@ -10,6 +10,7 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
+from p2pmods.base.concurrency.waiting_clients import Waiters
 from p2pmods.go.gomod.info import Info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, read_local_addresses
@@ -315,7 +316,19 @@ async def test_home_that_is_stopping_grants_no_lease(world: World, cluster: Clus
 @pytest.mark.limits(
     mesh=MeshLimits(slow_peer=SlowPeerLimits(first_extension=0.1, extension=0.3))
 )  # Shorter than the upstream's pause.
-async def test_peers_respect_the_retry_after_of_the_upstream(world: World, cluster: Cluster) -> None:
+@pytest.mark.parametrize("is_postponed", [False, True])
+async def test_peers_respect_the_retry_after_of_the_upstream(world, cluster, monkeypatch, is_postponed) -> None:
+    async def after_the_refusal(prover, module):
+        await wait_until(lambda: any(node.node.upstream.download_pacer.is_slowed for node in nodes))
+        monkeypatch.setattr(Prover, "_prove", prove)
+        Waiters().attach_current_task()  # No command waits at the moment of the request, so it is postponed.
+        return await prove(prover, module)
+
+    prove = Prover._prove
+    if is_postponed:
+        monkeypatch.setattr(Prover, "_prove", after_the_refusal)
+        monkeypatch.setattr(Prover, "on_fetch_started", lambda *_: None)
+        monkeypatch.setattr(Prover, "wait_idle", staticmethod(trio.sleep_forever))
     world.publish()
     world.upstream.fault("v1.0.0.zip", faults.status(429, retry_after="5"), times=1)
     nodes = await start_nodes(cluster, 3)

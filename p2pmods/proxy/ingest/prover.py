@@ -157,7 +157,7 @@ class Prover:
                     raise
 
     async def prove_for_command(self, module: ModuleVersion) -> Proof:
-        """Look up a record for a p2pmods command, which waits for a rate limit but not for an outage.
+        """Look up a record for a p2pmods command or a peer, which waits for a rate limit but not for an outage.
 
         The caller must set a timeout. Raises SourceError and SumdbError.
         """

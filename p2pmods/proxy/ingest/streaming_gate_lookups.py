@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from p2pmods.sources.sumdb_client.interface import Proof, SumdbClient
 
 PROVIDER_RECORD_TIMEOUT: Final = 2.0  # Seconds to wait for the record from the peer that sends the zip.
+AWAITED_RECORD_TIMEOUT: Final = 180.0  # Seconds for a lookup that peers wait for. This outlasts a rate limit.
 
 log = structlog.get_logger()
 
@@ -148,7 +149,14 @@ class StreamProver:
             await gate.wait_for_waiter()
             nursery.cancel_scope.cancel()
         if not is_done:
-            await self._prove(gate, key)
+            await _decide(gate, key, self._prove_for_peer(key.module))
+
+    async def _prove_for_peer(self, module: ModuleVersion) -> Proof:
+        """Look up a record even after a 429, because the waiting peers would otherwise download the zip again."""
+        if self._queue is None:
+            return await self._records.start(module).wait()
+        with trio.fail_after(AWAITED_RECORD_TIMEOUT):
+            return await self._queue.prove_for_command(module)
 
     async def _prove(self, gate: StreamingGate, key: FileKey, record: ProviderRecordRequest | None = None) -> None:
         if record is not None:
