@@ -1,0 +1,1 @@
+"""Check that the tests notice when the code behind a promise of `docs/SECURITY.md` is broken."""
