@@ -9,6 +9,7 @@ fix, and an old answer would hide that behind outdated code.
 | no longer has the repository             | gets the old answer                                      |
 | refuses a user who never had access      | gets the old answer                                      |
 | refuses a user whose login used to work  | fails with the cause, unless the version was published   |
+| is up, but that user's settings broke    | fails with the cause, unless the version was published   |
 | has no such branch                       | fails with the host's message                            |
 
 An old answer never lowers a requirement, and never selects a tag that the host has dropped. A request that cannot
@@ -25,6 +26,7 @@ from p2pmods.proxy.fetch.query_keys import LATEST, LIST, query_of, request_name
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed, failure_verdict
 from p2pmods.sources.upstream.errors import (
     AccessDenied,
+    BrokenSettings,
     InvalidRevision,
     LoginRejected,
     UnknownHost,
@@ -80,6 +82,8 @@ def objection_to(old: OldAnswer, upgrades: Upgrades | None, *, is_complete: bool
     if isinstance(old.cause, InvalidRevision) and old.branch is not None:
         return FetchFailed(name, FailureVerdict.NOT_FOUND, tried)
     if _has_lost_access(old) and not old.is_published:
+        if isinstance(old.cause, BrokenSettings):
+            return FetchFailed(name, FailureVerdict.REFUSED, tried)
         newest = old.version if old.branch is None else old.highest_known
         summary = f"your login no longer works (the newest known version is {newest})"
         advice = "renew your login so that it needs no prompt, or request an exact version"

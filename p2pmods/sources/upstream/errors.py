@@ -66,6 +66,10 @@ class LoginRejected(AccessDenied):
     """The user's token or key is missing or was rejected, or logging in needs a prompt."""
 
 
+class BrokenSettings(LoginRejected):
+    """The host is up, but the command's own settings for Git, SSH or TLS keep it from logging in."""
+
+
 class RedirectRefused(UpstreamRefused):
     """The proxy responded with a redirect, and its target refused the request."""
 

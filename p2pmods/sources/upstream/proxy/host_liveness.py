@@ -21,7 +21,7 @@ from p2pmods.sources.upstream.net.streams import ConnectFailed, root_cause_messa
 from p2pmods.sources.upstream.proxy.url import parse_request_url
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection
+    from collections.abc import Awaitable, Callable, Collection, Mapping
 
     from p2pmods.sources.upstream.limits import UpstreamLimits
     from p2pmods.sources.upstream.proxy.pool import ConnectionPool
@@ -32,6 +32,7 @@ T = TypeVar("T")
 # Seconds for which a program may wait on a route before the node tests it. SSH servers penalize frequent tests.
 TEST_DELAY: Final = 0.6
 MAX_SILENT_ROUTES: Final = 64
+HEALTH_TIMEOUT: Final = 5.0  # seconds; enough for a slow name server
 
 
 class Route(Protocol):
@@ -91,6 +92,19 @@ class HostChecker:
             return await self.watchdog(url).watch(partial(self._pool.is_internal, url))
         except (OSError, ConnectTimeout):
             return False
+
+    async def is_healthy(self, host: str, environ: Mapping[str, str]) -> bool:
+        """Return whether `host` promptly presents a valid certificate, which a captive portal cannot do.
+
+        The connection goes through the web proxy in `environ`, if there is one.
+        """
+        pool = self._pool.with_proxies_of(environ)
+        with suppress(ConnectFailed, UpstreamFailed), fail_fast(math.inf), trio.move_on_after(HEALTH_TIMEOUT):
+            url = parse_request_url(f"https://{host}", "", {})
+            stream = await pool.open_stream(url, self._watchdog(HostReachability(), url.authority))
+            stream.close()
+            return True
+        return False
 
     async def run_checked(self, url: RequestUrl, work: Callable[[], Awaitable[T]]) -> T:
         """Run `work`, which may be blocked on the host of `url`, and return its result.

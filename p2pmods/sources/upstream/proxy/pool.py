@@ -57,6 +57,13 @@ class ConnectionPool:
         self._idle: dict[tuple[str, str], list[UpstreamConnection]] = {}
         self._is_closed = False
 
+    def with_proxies_of(self, environ: Mapping[str, str]) -> ConnectionPool:
+        """Return an empty pool that trusts the same certificates, but uses the web proxies in `environ`."""
+        pool = ConnectionPool(self._environ, self._idle_timeout)
+        pool._proxies = read_web_proxies(environ)
+        pool._context = self._context
+        return pool
+
     def proxy_for(self, url: RequestUrl) -> str | None:
         """Return the URL of the web proxy for `url`, or None."""
         return self._proxies.proxy_for(url.scheme, url.host, url.port)

@@ -48,7 +48,13 @@ from p2pmods.sources.upstream.vcs.env import (
     read_git_http_config,
     read_go_settings,
 )
-from p2pmods.sources.upstream.vcs.errors import SOURCE, InternalHostGuard, NeedsNewerGo, classify_error
+from p2pmods.sources.upstream.vcs.errors import (
+    SOURCE,
+    InternalHostGuard,
+    NeedsNewerGo,
+    blame_settings,
+    classify_error,
+)
 from p2pmods.sources.upstream.vcs.git_wrapper import Event, override_for_go, take_event, wrap_git
 from p2pmods.sources.upstream.vcs.handover import Handovers, offer_handover
 from p2pmods.sources.upstream.vcs.refusals import Refusals
@@ -584,16 +590,8 @@ class VersionControl:
     async def _check_result(
         self, result: Completed, checkout: Checkout, client_env: ClientEnvironment | None
     ) -> None:
-        directory = str(checkout.directory)
         if result.status != 0:
-            output = _parse_json(result.stdout) if result.stdout.strip() else {}
-            error = output.get("Error")
-            text = error if isinstance(error, str) else result.stderr.decode("utf-8", "replace")
-            has_login = self._may_use_credentials if client_env is None else client_env.applies_to(checkout.path)
-            private = (await self._read_settings(client_env)).get("GOPRIVATE", "")
-            raise classify_error(
-                text, directory, "" if has_login else self._host_guard.login_advice(checkout.path, private)
-            )
+            raise await self._explain_failure(result, checkout, client_env)
         origin = _parse_json(result.stdout).get("Origin")
         if client_env is None and isinstance(origin, dict) and isinstance(origin.get("URL"), str):
             try:
@@ -602,6 +600,21 @@ class VersionControl:
             except UpstreamFailed:
                 checkout.is_tainted = True  # the next request would find the refused content there
                 raise
+
+    async def _explain_failure(
+        self, result: Completed, checkout: Checkout, client_env: ClientEnvironment | None
+    ) -> UpstreamFailed:
+        output = _parse_json(result.stdout) if result.stdout.strip() else {}
+        error = output.get("Error")
+        text = error if isinstance(error, str) else result.stderr.decode("utf-8", "replace")
+        has_login = self._may_use_credentials if client_env is None else client_env.applies_to(checkout.path)
+        private = (await self._read_settings(client_env)).get("GOPRIVATE", "")
+        advice = "" if has_login else self._host_guard.login_advice(checkout.path, private)
+        failure = classify_error(text, str(checkout.directory), advice)
+        if client_env is not None and has_login and self._host_checker is not None:
+            is_healthy = partial(self._host_checker.is_healthy, environ=client_env.environ)
+            return await blame_settings(failure, checkout.path, is_healthy)
+        return failure
 
 
 @contextmanager

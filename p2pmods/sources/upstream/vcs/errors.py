@@ -23,6 +23,7 @@ from p2pmods.base.suggested_commands import quoted, suggest
 from p2pmods.go.gomod.patterns import PathMatcher, Patterns
 from p2pmods.sources.upstream.errors import (
     AccessDenied,
+    BrokenSettings,
     InvalidImportPath,
     InvalidRevision,
     LoginRejected,
@@ -198,12 +199,13 @@ _ERROR_PATTERNS: Final[tuple[tuple[type[UpstreamFailed], re.Pattern[str]], ...]]
     )
 )
 _PATHS_AND_URLS: Final = re.compile(r"(?<!\S)(?!i/o\b)\S*/\S*")  # removed before matching
+_SSH_FAILED: Final = "fatal: Could not read from remote repository."  # follows the message of SSH, if it has one
 _NOISE: Final = (
     "go: downloading",
     "Please make sure",
     "Permission denied, please try again",
     "and the repository exists",
-    "fatal: Could not read from remote",
+    _SSH_FAILED,
     "Confirm the import path",
     "If this is a private repository, see",
 )
@@ -220,6 +222,35 @@ _AUTH_FAILURE: Final = re.compile(
     re.IGNORECASE,
 )
 _IN_DIRECTORY: Final = re.compile(r" in …[^\s:]*")
+_SETTINGS_SYMPTOM: Final = re.compile(
+    r" certificate[ :]| CA cert |x509: "
+    r"|bad config|bad owner or permissions"
+    r"|cannot (run|exec) |: (command )?not found"
+    rf"|^{re.escape(_SSH_FAILED)}",
+    re.IGNORECASE,
+)
+_FROM_HOST: Final = re.compile(r"remote: |returned error: |\?go-get=1: [0-9]{3} |git-upload-pack")
+_HTTPS_HOST: Final = re.compile(r"""(?:unable to access '|Get ")https://(?:[^/\s]*@)?([^/?\s]+)""")
+
+
+async def blame_settings(
+    failure: UpstreamFailed, path: str, is_healthy: Callable[[str], Awaitable[bool]]
+) -> UpstreamFailed:
+    """Return BrokenSettings if the `failure` of module `path` only looks like an outage, and otherwise `failure`.
+
+    The message is not enough. Git can report a wrong CA file, an expired certificate and a captive portal in the
+    same words, and `ssh -q` reports nothing. So the node tests the host with its own trusted certificates.
+    """
+    if not isinstance(failure, UpstreamUnavailable) or _FROM_HOST.search(failure.reason):
+        return failure
+    if not _SETTINGS_SYMPTOM.search(failure.reason):
+        return failure
+    named = _HTTPS_HOST.search(failure.reason)
+    host = named[1] if named else path.partition("/")[0]
+    if not await is_healthy(host):
+        return failure
+    advice = f"check your settings for Git, SSH and certificates, because the node can reach {host}"
+    return BrokenSettings(SOURCE, failure.reason, advice=advice, is_skippable=failure.is_skippable)
 
 
 def classify_error(text: str, directory: str, auth_advice: str = "") -> UpstreamFailed:
@@ -231,6 +262,8 @@ def classify_error(text: str, directory: str, auth_advice: str = "") -> Upstream
     text = _IN_DIRECTORY.sub("", text.replace(directory, "…"))
     lines = [line.strip() for line in _GO_PREFIX.sub("", text).split("\n")]
     summary = "; ".join(line for line in dict.fromkeys(lines) if line and not line.startswith(_NOISE))
+    if not summary and _SSH_FAILED in lines:
+        summary = _SSH_FAILED
     message = printable(summary, _MAX_MESSAGE_CHARS) or "the `go` command failed with no error message"
     if _NO_GIT.search(text):
         message = f"git is not installed: {message}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import trio
@@ -66,3 +67,19 @@ async def go(environ: dict[str, str], *arguments: str) -> str:
     """Run `go` in the home directory, and return its output."""
     done = await trio.run_process(["go", *arguments], env=environ, cwd=environ["HOME"], capture_stdout=True)
     return done.stdout.decode()
+
+
+async def tunnel(port: int, client: trio.SocketStream) -> None:
+    """Act as a web proxy for which every host is at `port`."""
+
+    async def copy(source: trio.SocketStream, target: trio.SocketStream) -> None:
+        with suppress(trio.BrokenResourceError):
+            async for data in source:
+                await target.send_all(data)
+        nursery.cancel_scope.cancel()
+
+    await client.receive_some()
+    await client.send_all(b"HTTP/1.1 200 OK\r\n\r\n")
+    async with await trio.open_tcp_stream("127.0.0.1", port) as server, trio.open_nursery() as nursery:
+        nursery.start_soon(copy, client, server)
+        nursery.start_soon(copy, server, client)

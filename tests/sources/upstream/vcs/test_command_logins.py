@@ -19,7 +19,7 @@ from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults as faults
 from tests.polling import wait_until
 from tests.sources.upstream.vcs.clients import command, make_vcs
-from tests.sources.upstream.vcs.metered_host import LIB, MeteredHost, go
+from tests.sources.upstream.vcs.metered_host import LIB, MeteredHost, go, tunnel
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -62,22 +62,6 @@ async def test_a_module_outside_goprivate_is_shared_only_if_the_database_records
             bob["GOMODCACHE"] += "-bob"
             with nullcontext() if is_recorded else pytest.raises(CalledProcessError):
                 await go(bob, "mod", "download")
-
-
-async def tunnel(port: int, client: trio.SocketStream) -> None:
-    """Act as a web proxy for which every host is at `port`."""
-
-    async def copy(source: trio.SocketStream, target: trio.SocketStream) -> None:
-        with suppress(trio.BrokenResourceError):
-            async for data in source:
-                await target.send_all(data)
-        nursery.cancel_scope.cancel()
-
-    await client.receive_some()
-    await client.send_all(b"HTTP/1.1 200 OK\r\n\r\n")
-    async with await trio.open_tcp_stream("127.0.0.1", port) as server, trio.open_nursery() as nursery:
-        nursery.start_soon(copy, client, server)
-        nursery.start_soon(copy, server, client)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="`go` must read SSL_CERT_FILE")
