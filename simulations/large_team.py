@@ -137,7 +137,7 @@ class Member:
         self.manifests = TeamManifests(this, self.holders, self.surveys, this, this)
         self.version_lists = NeighborVersions(this, tuple, self.surveys, lambda _path: [], this)
         rate = ReceiveRate(SlowPeerLimits())
-        self.by_hash = HashClient(self.holders, self.surveys, ByteCounts(), bans, rate, DownloadLimits())
+        self.by_hash = HashClient(self.holders, self.surveys, this, ByteCounts(), bans, rate, DownloadLimits())
         self.on(GetByHash, self._send_file)
         self.on(FindFor, self._relay)
         self.on(WhichByHash, self._send_inventory)

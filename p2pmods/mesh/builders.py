@@ -274,7 +274,7 @@ def build_transfer(
         receive_rate=receive_rate,
         receiver=ZipReceiver(links, piece_client, relay, receive_rate),
         by_hash=HashClient(
-            membership.holders, membership.surveys, piece_client.by_peer, bans, receive_rate, limits.download
+            membership.holders, membership.surveys, policy, piece_client.by_peer, bans, receive_rate, limits.download
         ),
     )
 

@@ -18,9 +18,10 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.links.clearance import MessageWithheld, path_fields
 from p2pmods.mesh.links.pool import Links
 from p2pmods.mesh.sharing_policy import OPEN_ACCESS, SharingPolicy
+from p2pmods.mesh.transfer.by_hash import requests_for
 from p2pmods.node import build_bucket
 from p2pmods.protocol.directory.messages import ForwardToHome, Lookup, LookupReply, Replicate
-from p2pmods.protocol.transfer.messages import GetVersions
+from p2pmods.protocol.transfer.messages import GetVersions, WhichByHash
 from p2pmods.protocol.transfer.survey_messages import Survey
 from p2pmods.protocol.wire.codec import encode, part, registered
 from p2pmods.sources.bucket.client import Bucket, KeyWithheld
@@ -143,25 +144,34 @@ async def test_pattern_stops_a_retry_and_the_download_takes_the_new_route(world,
     assert sum(b"secret" in request for request in sent) == 1
 
 
-async def test_queued_survey_leaves_out_only_the_question_that_has_become_private(start, monkeypatch):
+@pytest.mark.parametrize("is_late", [False, True])
+@pytest.mark.parametrize("kind", [Lookup, WhichByHash, Survey])
+async def test_private_path_does_not_cost_the_rest_of_its_batch(start, monkeypatch, kind, is_late):
     caller = await start()
-    surveys, sent = caller.node.mesh.by_hash._surveys, []
-    monkeypatch.setattr(
-        "p2pmods.mesh.links.connection.encode", lambda message: sent.append(message) or encode(message)
-    )
-    channels = [surveys.ask(GetVersions(module.path)) for module in (SECRET, WIDGET)]
-    caller.add_pattern()
-    for channel in channels:
-        assert [answer async for answer in channel] == []
-    assert Survey((encode(GetVersions(WIDGET.path)),), forward=True) in sent
+    mesh, sent = caller.node.mesh, []
+    modules = [ModuleVersion(path, f"v1.0.{patch}") for patch in range(40) for path in (SECRET.path, WIDGET.path)]
+    keys = [FileKey(module, FileKind.ZIP) for module in modules]
+    request = Links.request
+
+    async def add_pattern_meanwhile(links, node, message, **options):
+        if isinstance(message, kind):
+            caller.add_pattern()
+        response = await request(links, node, message, **options)
+        sent.append(message)
+        return response
+
+    monkeypatch.setattr(Links, "request", add_pattern_meanwhile)
+    if not is_late:
+        caller.add_pattern()
+    if kind is Lookup:
+        await mesh.lookups.locate_all(keys)
+    elif kind is WhichByHash:
+        await mesh.by_hash.locate(requests_for(dict.fromkeys(keys, f"h1:{'A' * 43}=")), [caller.peer_id])
+    else:
+        for channel in [mesh.by_hash._surveys.ask(GetVersions(module.path)) for module in (SECRET, WIDGET)]:
+            assert [answer async for answer in channel] == []
+    assert any(isinstance(message, kind) and WIDGET.path in str(message) for message in sent)
     assert "secret" not in str(sent)
-
-
-async def test_withheld_lookup_does_not_count_against_the_home(start):
-    caller = await start(private=PATTERN)
-    mesh = caller.node.mesh
-    keys = [FileKey(ModuleVersion(SECRET.path, f"v1.0.{patch}"), FileKind.ZIP) for patch in range(20)]
-    assert not any((await mesh.lookups.locate_all(keys)).values())
     assert not mesh.bans.homes.avoided(now=trio.current_time())
 
 

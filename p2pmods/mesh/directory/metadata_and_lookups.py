@@ -21,6 +21,7 @@ from p2pmods.base.errors import MalformedData, PeerError, PeerRefused
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.directory.keys import directory_name, key_of_file
+from p2pmods.mesh.links.clearance import ask_about_cleared
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.receiver import read_metadata
 from p2pmods.protocol.directory.lookup import LookupRound
@@ -356,7 +357,10 @@ class LookupClient:
         return (await self.locate_all([file])).get(file, ())
 
     async def locate_all(self, files: Sequence[FileKey]) -> dict[FileKey, tuple[Provider, ...]]:
-        """Look up the providers of many files at once. Omit files that have no known provider."""
+        """Look up the providers of many files at once. Omit files that are private or have no known provider."""
+        return await ask_about_cleared(files, self._directory.may_look_up, self._locate_in_rounds)
+
+    async def _locate_in_rounds(self, files: Sequence[FileKey]) -> dict[FileKey, tuple[Provider, ...]]:
         found: dict[FileKey, tuple[Provider, ...]] = {}
         for start in range(0, len(files), FILES_PER_ROUND):
             keys = {key_of_file(self._swarm, file): file for file in files[start : start + FILES_PER_ROUND]}

@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Sequence
 
     from p2pmods.base.concurrency.supervision import Tasks
+    from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.directory.forwarding import DirectorForwarding
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
@@ -330,6 +331,9 @@ class DirectoryClient:
     @property
     def is_director(self) -> bool:
         return self._node in self._rendezvous.directors
+
+    def may_look_up(self, file: FileKey) -> bool:
+        return self._policy.may_look_up(file.module.path)
 
     async def ask(self, ask: Ask) -> Any:
         """Send a request and return the response, or None if it fails or times out."""

@@ -10,17 +10,23 @@ from __future__ import annotations
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, get_args
+from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args
 
 import attrs
+import trio
 
 from p2pmods.base.errors import PeerRefused
 from p2pmods.protocol.buildcache import STDLIB
 from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Awaitable, Callable, Iterator, Sequence
     from contextlib import AbstractContextManager
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+_CHECKS_PER_TURN: Final = 512  # items that are checked before other tasks get to run
 
 # The text fields that are not module paths: in any message, and in one class.
 _OTHER_TEXT: Final = frozenset({"node", "node_id", "home", "fetcher", "revoked", "version", "versions", "database"})
@@ -67,6 +73,31 @@ def passing_on() -> AbstractContextManager[None]:
     The paths are that peer's. Withholding them would fail its request, and show it this node's patterns.
     """
     return cleared_by(lambda: True)
+
+
+async def ask_about_cleared(
+    items: Sequence[T], may_send: Callable[[T], bool], ask: Callable[[Sequence[T]], Awaitable[R]]
+) -> R:
+    """Call `ask`, which sends its items in batches, with those that peers may see.
+
+    A link withholds a whole batch because of one path. So if an item becomes private meanwhile, ask again without it.
+    """
+    cleared = await _select(items, may_send)
+    while True:
+        result = await ask(cleared)
+        still_cleared = await _select(cleared, may_send)
+        if len(still_cleared) == len(cleared):
+            return result
+        cleared = still_cleared
+
+
+async def _select(items: Sequence[T], may_send: Callable[[T], bool]) -> list[T]:
+    selected: list[T] = []
+    for start in range(0, len(items), _CHECKS_PER_TURN):
+        if start > 0:
+            await trio.lowlevel.checkpoint()
+        selected += filter(may_send, items[start : start + _CHECKS_PER_TURN])
+    return selected
 
 
 def module_paths(value: object) -> Iterator[str]:

@@ -21,7 +21,7 @@ import trio
 from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.base.errors import MalformedData, PeerError, PeerRefused
-from p2pmods.mesh.links.clearance import cleared_by, passing_on
+from p2pmods.mesh.links.clearance import ask_about_cleared, cleared_by, passing_on
 from p2pmods.mesh.links.incoming_request import PeerRequest
 from p2pmods.protocol.transfer.messages import (
     NOT_HELD,
@@ -142,19 +142,23 @@ class Surveys:
         return batch
 
     async def _survey(self, batch: Sequence[_Waiting], ended: trio.Event) -> None:
-        async def deliver(via: str, index: int, node: str, response: Any) -> None:
-            with suppress(trio.BrokenResourceError):  # The caller has enough answers.
-                await cleared[index].answers.send(Answer(node, via, response))
-
-        cleared = [waiting for waiting in batch if waiting.is_cleared()]
-        survey = Survey(tuple(waiting.request for waiting in cleared), forward=True)
         with ExitStack() as stack:
             stack.callback(ended.set)
             for waiting in batch:
                 stack.enter_context(waiting.answers)
-            stack.enter_context(cleared_by(lambda: all(waiting.is_cleared() for waiting in cleared)))
+            await ask_about_cleared(batch, lambda waiting: waiting.is_cleared(), self._ask_team)
+
+    async def _ask_team(self, batch: Sequence[_Waiting]) -> None:
+        async def deliver(via: str, index: int, node: str, response: Any) -> None:
+            with suppress(trio.BrokenResourceError):  # The caller has enough answers.
+                await batch[index].answers.send(Answer(node, via, response))
+
+        if not batch:
+            return
+        survey = Survey(tuple(waiting.request for waiting in batch), forward=True)
+        with cleared_by(lambda: all(waiting.is_cleared() for waiting in batch)):
             async with open_tasks() as tasks:
-                for node in self._holders.online() if cleared else ():
+                for node in self._holders.online():
                     tasks.start_soon(self._ask_member, node, survey, partial(deliver, node))
 
     async def _ask_member(self, node: str, survey: Survey, on_answer: OnAnswer) -> None:

@@ -16,6 +16,7 @@ from p2pmods.base.concurrency.race import DEFAULT_HEAD_START, Attempt, NoResult,
 from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.base.errors import MalformedData, PeerError
 from p2pmods.go.gomod.h1 import h1_digest
+from p2pmods.mesh.links.clearance import ask_about_cleared
 from p2pmods.mesh.messages import FindFor
 from p2pmods.mesh.transfer.piece_client import retry_while_busy
 from p2pmods.mesh.transfer.receiver import ByteSink, read_file
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.membership.bans import PeerBans
     from p2pmods.mesh.search.holders import Holders
     from p2pmods.mesh.search.survey import Answer, Surveys
+    from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.mesh.transfer.byte_counts import ByteCounts
     from p2pmods.protocol.directory.slow_peer import ReceiveRate
     from p2pmods.protocol.transfer.limits import DownloadLimits
@@ -45,6 +47,7 @@ class HashClient:
         self,
         holders: Holders,
         surveys: Surveys,
+        policy: SharingPolicy,
         by_peer: ByteCounts,
         bans: PeerBans,
         rate: ReceiveRate,
@@ -54,6 +57,7 @@ class HashClient:
         self._rate = rate
         self._holders = holders
         self._surveys = surveys
+        self._policy = policy
         self._by_peer = by_peer
         self._bans = bans
 
@@ -97,8 +101,11 @@ class HashClient:
     async def locate(self, wanted: Sequence[GetByHash], among: Collection[str] = ()) -> dict[FileKey, list[str]]:
         """Return some of the teammates that claim to have each of these files. The claims are not verified.
 
-        If `among` is given, no other teammate is asked.
+        If `among` is given, no other teammate is asked. Files whose paths this swarm must not see are left out.
         """
+        return await ask_about_cleared(wanted, self._policy.may_send, partial(self._locate, among=among))
+
+    async def _locate(self, wanted: Sequence[GetByHash], among: Collection[str]) -> dict[FileKey, list[str]]:
         found: dict[FileKey, list[str]] = {}
 
         def receive(node: str, query: WhichByHash, response: object) -> None:

@@ -136,9 +136,7 @@ class MeshCommands:
         holders: dict[FileKey, dict[str, None]] = {}
 
         async def locate_in(mesh: Mesh) -> None:
-            may_look_up = mesh.policy.may_look_up
-            wanted = await trio.to_thread.run_sync(lambda: [key for key in keys if may_look_up(key.module.path)])
-            for key, found in (await mesh.lookups.locate_all(wanted)).items():
+            for key, found in (await mesh.lookups.locate_all(keys)).items():
                 if nodes := dict.fromkeys(holder.node for holder in found if holder.node != mesh.node_id):
                     holders.setdefault(key, {}).update(nodes)
 
@@ -153,8 +151,7 @@ class MeshCommands:
         located: dict[FileKey, list[str]] = {}
         for mesh in self._meshes():
             if not mesh.policy.is_public:
-                wanted = requests_for({key: h1 for key, h1 in hashes.items() if mesh.policy.may_ask(key.module.path)})
-                for key, nodes in (await mesh.by_hash.locate(wanted)).items():
+                for key, nodes in (await mesh.by_hash.locate(requests_for(hashes))).items():
                     located.setdefault(key, []).extend(nodes)
         return located
 

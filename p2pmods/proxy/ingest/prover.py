@@ -29,7 +29,6 @@ from p2pmods.base.concurrency.waiting_clients import as_waiting_client, timeout_
 from p2pmods.base.errors import (
     NotFound,
     PeerError,
-    Refused,
     SourceError,
     StoreError,
     SumdbError,
@@ -272,8 +271,6 @@ class Prover:
         return sorted(filter(self.needs_proof, self._store.filter_unproven(modules)))
 
     async def _prove(self, module: ModuleVersion) -> Proof:
-        if not self._privacy.may_ask_sumdb(module.path):  # The path may have become private while it was queued.
-            raise Refused(self._sumdb.name, f"{module.path} is private, so it is not looked up")
         proof = await self._sumdb.prove(module)
         await self.attach_proof(module, proof)
         self._lookup_failures.pop(module, None)

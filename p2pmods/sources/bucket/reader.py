@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.concurrency.backoff import FailureLog
-from p2pmods.base.concurrency.request_context import current_context, is_command_offline, is_for_guest
+from p2pmods.base.concurrency.request_context import current_context, is_command_offline
 from p2pmods.base.concurrency.waiting_clients import has_waiting_client
 from p2pmods.base.errors import MalformedData, NotFound, Refused, SourceError, Unavailable, printable
 from p2pmods.base.util.bounded_dict import BoundedDict
@@ -160,8 +160,6 @@ class BucketReader:
         """Raise if the read must not be tried. Otherwise yield the timeout for each step, and record the outcome."""
         if is_command_offline():
             raise Unavailable(BUCKET, "skipped because this command is in offline mode")
-        if is_for_guest():
-            raise Unavailable(BUCKET, "not used on behalf of guests")
         started = trio.current_time()
         is_patient = is_last_resort and not self._is_unreachable
         # The outage may have ended, so each command that has no other source gets a short attempt.
