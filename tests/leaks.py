@@ -1,8 +1,7 @@
-"""Watch what the nodes of a `World` send, and record each private path that reaches a forbidden recipient.
+"""Watch what the nodes in this process send, and record each private path that reaches a forbidden recipient.
 
-The oracle shares no code with `Privacy` or the clients' checks. It searches the outgoing bytes for the patterns in a
-node's settings, its environment and its teams. A test of patterns that come and go, such as those of one command,
-must inspect the traffic itself.
+The oracle shares no code with `Privacy` or the clients' checks. It searches the outgoing bytes for the patterns of a
+node's settings, its environment, Go's env file, its teams and the commands that it has seen.
 """
 
 from __future__ import annotations
@@ -12,9 +11,12 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from fnmatch import fnmatchcase
 from functools import partial
+from pathlib import Path
+from typing import NamedTuple
 
 import msgpack
 
+from p2pmods.config.privacy import Privacy
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.mesh.links.connection import Link
 from p2pmods.sources.bucket.client import Bucket
@@ -22,40 +24,86 @@ from p2pmods.sources.upstream.proxy.http1 import UpstreamConnection
 
 MODULE = re.compile(r"[a-z0-9-]+(?:\.[a-z0-9-]+)+(?:/[\w.~-]+)+(?=/?@|$)")
 HARMLESS = ("p2pmods.invalid/control", "golang.org/toolchain")
+WELL_KNOWN = ("github.com/spf13/cobra", "golang.org/x/text")  # A pattern that matches one of these is broad.
 
 _sender: ContextVar[Secrets | None] = ContextVar("sender", default=None)
+
+
+class Lists(NamedTuple):
+    """The values of GOPRIVATE, GONOPROXY and GONOSUMDB."""
+
+    private: str
+    no_proxy: str
+    no_sumdb: str
+
+    @classmethod
+    def of_command(cls, lists):
+        """Leave out the broad patterns, which do not hide a module that the node knows to be public."""
+        return cls(**{key: ",".join(filter(is_narrow, text.split(","))) for key, text in lists.to_json().items()})
+
+    def is_private(self, path):
+        return matches(",".join(self), path)
 
 
 class Secrets:
     """The patterns that one node must keep from each recipient."""
 
     def __init__(self, settings, environ):
-        def read(key, variable, default=""):
-            value = settings.get(key)
-            if value is None and settings.get("private") is None:
-                value = environ.get(variable) or None
-            return default if value is None else value
-
-        self.private = read("private", "GOPRIVATE")
-        self.no_proxy = read("no_proxy", "GONOPROXY", self.private)
-        self.no_sumdb = read("no_sumdb", "GONOSUMDB", self.private)
-        self.explicit = settings.get("private") or ""
-        self.has_private_bucket = bool(settings.get("bucket_private"))
+        self._settings = settings
+        self._environ = environ
         self.team_patterns = ""
+        self.commands = set()  # the Lists of the commands that the node has seen
+        self.released = set()  # the paths that a command without their patterns has requested
         self.heard = set()  # the (swarm, path) of peers' requests, which a director forwards
 
-    def is_hidden(self, path, recipient):
-        is_private = matches(f"{self.private},{self.no_proxy},{self.no_sumdb},{self.team_patterns}", path)
-        return {
-            "a proxy": matches(self.no_proxy, path),
-            "the checksum database": matches(self.no_sumdb, path),
-            "the bucket": is_private and not self.has_private_bucket,
-            "the public swarm": is_private,
-            "a team": matches(self.explicit, path) or (is_private and not matches(self.team_patterns, path)),
-        }[recipient]
+    def patterns(self):
+        """Return all patterns, whichever recipient they concern."""
+        texts = [self.team_patterns, *self._own_lists(), *map(",".join, self.commands)]
+        return set(filter(None, ",".join(texts).split(",")))
 
-    def __bool__(self):
-        return any((self.private, self.no_proxy, self.no_sumdb, self.team_patterns))
+    def is_hidden(self, path, recipient):
+        own = self._own_lists()
+        is_shared = matches(self.team_patterns, path)
+        if own.is_private(path):
+            hiding = [own]
+        elif is_shared:
+            hiding = [Lists(path, self._settings.get("no_proxy", path), self._settings.get("no_sumdb", path))]
+        else:
+            hiding = [lists for lists in self.commands if lists.is_private(path) and path not in self.released]
+        return (
+            bool(hiding)
+            and {
+                "a proxy": all(matches(lists.no_proxy, path) for lists in hiding),
+                "the checksum database": all(matches(lists.no_sumdb, path) for lists in hiding),
+                "the bucket": not self._settings.get("bucket_private"),
+                "the public swarm": True,
+                "a team": not is_shared or matches(self._settings.get("private") or "", path),
+            }[recipient]
+        )
+
+    def _own_lists(self):
+        go = self._saved_go_settings() | {name: value for name, value in self._environ.items() if value}
+
+        def read(key, variable, default=""):
+            value = self._settings.get(key)
+            if value is None and self._settings.get("private") is None:
+                value = go.get(variable) or None
+            return default if value is None else value
+
+        private = read("private", "GOPRIVATE")
+        no_proxy = read("no_proxy", "GONOPROXY", private)
+        is_strict_mode = no_proxy == "p2pmods"
+        return Lists(private, private if is_strict_mode else no_proxy, read("no_sumdb", "GONOSUMDB", private))
+
+    def _saved_go_settings(self):
+        with suppress(KeyError, OSError):
+            lines = Path(self._environ["GOENV"]).read_text("utf-8", "replace").splitlines()
+            return dict(line.split("=", 1) for line in lines if "=" in line)
+        return {}
+
+
+def is_narrow(pattern):
+    return not any(matches(pattern, path) for path in WELL_KNOWN)
 
 
 def matches(patterns, path):
@@ -83,6 +131,15 @@ def paths_in_message(value):
         yield found[0]
 
 
+def paths_in_body(data, patterns):
+    """Yield the paths in a part of a body that begin like one of `patterns`. A zip has its path in each file name."""
+    for pattern in patterns:
+        start = re.split(r"[*?[]", pattern)[0]
+        if "." in start:
+            found = re.findall(rb"(?<!require )(?<!\t)%s[\w./~-]*" % re.escape(start.encode()), data)
+            yield from {path.decode() for path in found}
+
+
 @contextmanager
 def sending_as(secrets):
     """Attribute the traffic of this block, and of the tasks started in it, to a node that has `secrets`."""
@@ -99,6 +156,7 @@ class LeakWatch:
     def __init__(self, monkeypatch):
         self.found = []
         self._tap_teams(monkeypatch)
+        self._tap_commands(monkeypatch)
         self._tap_http(monkeypatch)
         self._tap_links(monkeypatch)
         self._tap_bucket(monkeypatch)
@@ -117,11 +175,28 @@ class LeakWatch:
 
         def record(*arguments, **options):
             shared = from_config(*arguments, **options)
-            if (secrets := _sender.get()) is not None:
+            if secrets := _sender.get():
                 secrets.team_patterns = ",".join(team.patterns.text for team in shared.swarms)
             return shared
 
         monkeypatch.setattr(SharedPaths, "from_config", record)
+
+    def _tap_commands(self, monkeypatch):
+        remember, serving = Privacy.remember, Privacy.serving
+
+        def record_command(privacy, client_lists):
+            remember(privacy, client_lists)
+            if secrets := _sender.get():
+                secrets.commands = secrets.commands.union(map(Lists.of_command, client_lists))
+
+        def record_request(privacy, path, client_lists):
+            is_private = any(Lists.of_command(lists).is_private(path) for lists in client_lists or ())
+            if (secrets := _sender.get()) and not is_private:
+                secrets.released.add(path)
+            return serving(privacy, path, client_lists)
+
+        monkeypatch.setattr(Privacy, "remember", record_command)
+        monkeypatch.setattr(Privacy, "serving", record_request)
 
     def _tap_http(self, monkeypatch):
         send_request = UpstreamConnection.send_request
@@ -139,23 +214,27 @@ class LeakWatch:
         run = Link.run
 
         def run_tapped(link):
-            if (secrets := _sender.get()) is not None:
-                recipient = "the public swarm" if link._owner._server_name is None else "a team"
-                link.mux.request = partial(send, secrets, recipient, link.mux.request)
-                link.mux.notify = partial(send, secrets, recipient, link.mux.notify)
-                link._dispatcher._start_call = partial(receive, secrets, recipient, link._dispatcher._start_call)
+            if secrets := _sender.get():
+                swarm = "the public swarm" if link._owner._server_name is None else "a team"
+                for name in ("request", "notify", "respond", "respond_with_body"):
+                    setattr(link.mux, name, partial(send, secrets, swarm, getattr(link.mux, name)))
+                link.mux.send = partial(send_body, secrets, swarm, link.mux.send)
+                link._dispatcher._start_call = partial(receive, secrets, swarm, link._dispatcher._start_call)
             return run(link)
 
         def receive(secrets, swarm, start_call, request, data, nursery):
-            if secrets:
-                secrets.heard.update((swarm, path) for path in paths_in_message(data))
+            secrets.heard.update((swarm, path) for path in paths_in_message(data))
             start_call(request, data, nursery)
 
-        def send(secrets, swarm, write, data, **options):
-            if secrets:
-                paths = (path for path in paths_in_message(data) if (swarm, path) not in secrets.heard)
+        def send(secrets, swarm, write, *arguments, **options):
+            if secrets.patterns():
+                paths = (path for path in paths_in_message(list(arguments)) if (swarm, path) not in secrets.heard)
                 self._inspect(secrets, paths, swarm)
-            return write(data, **options)
+            return write(*arguments, **options)
+
+        def send_body(secrets, swarm, write, request, data):
+            self._inspect(secrets, paths_in_body(data, secrets.patterns()), swarm)
+            write(request, data)
 
         monkeypatch.setattr(Link, "run", run_tapped)
 

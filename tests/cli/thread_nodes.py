@@ -26,8 +26,10 @@ from p2pmods.cli.client.control_api import RunningNode, read_node_file
 from p2pmods.cli.client.settings_and_store import load_settings
 from p2pmods.cli.installer.service.managers import Background
 from p2pmods.cli.installer.service.settings import settings_file
+from p2pmods.config.private_lists import KEYS
 from p2pmods.node.run import run_node
 from tests.cli.runner import COMMAND_TIMEOUT
+from tests.leaks import Secrets, sending_as
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -71,8 +73,12 @@ class ThreadNode(threading.Thread):
 
     async def _serve(self) -> None:
         config = load_settings(self._flags, show_notices=False)
+        run = partial(run_node, config, environ=self._environ, is_temporary=self._is_temporary)
+        own_keys = (key for key in KEYS if not config.origins[key].startswith(("go env", "default", "private")))
+        settings = {key: getattr(config, key).text for key in own_keys} | {"bucket_private": config.bucket_private}
         async with trio.open_nursery() as nursery:
-            await nursery.start(partial(run_node, config, environ=self._environ, is_temporary=self._is_temporary))
+            with sending_as(Secrets(settings, self._environ)):
+                await nursery.start(run)
             token = trio.lowlevel.current_trio_token()
             self._ready.set_result(partial(token.run_sync_soon, nursery.cancel_scope.cancel))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -12,8 +13,11 @@ import trio
 
 from p2pmods.base.concurrency.request_context import GuestBudget, RequestContext, using_context
 from p2pmods.base.errors import PeerError
+from p2pmods.cli.client.stopped_node import _DirectoryState
+from p2pmods.config.load import load_config
 from p2pmods.config.privacy import Privacy
 from p2pmods.config.private_lists import lists_from_go_env
+from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.links.clearance import MessageWithheld, path_fields
 from p2pmods.mesh.links.pool import Links
@@ -27,15 +31,18 @@ from p2pmods.protocol.wire.codec import encode, part, registered
 from p2pmods.sources.bucket.client import Bucket, KeyWithheld
 from p2pmods.sources.upstream.clearance import may_request
 from p2pmods.sources.upstream.errors import Withheld
-from p2pmods.sources.upstream.limits import ResourceKind
+from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
+from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.net.streams import ConnectionLost
+from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.proxy.http1 import UpstreamConnection
 from p2pmods.sources.upstream.proxy.pool import ConnectionPool
+from p2pmods.sources.upstream.sink import BytesSink
 from tests.leaks import Secrets, sending_as
-from tests.mesh.link_pools import Echo, open_link_pools, soon
+from tests.mesh.link_pools import OTHER_SWARM, Echo, GetBytes, open_link_pools, read_all, soon
 from tests.polling import TIMEOUT
-from tests.privacy import FixedPrivacy
-from tests.world import WIDGET, World, open_cluster, wait_until_connected
+from tests.privacy import FixedPrivacy, allow_all
+from tests.world import WIDGET, World, open_cluster, wait_until_connected, zip_h1
 
 PATTERN = "corp.example/Team"
 SECRET = ModuleVersion("corp.example/Team/secret", "v1.0.0")
@@ -87,6 +94,19 @@ async def start(world, tmp_path, monkeypatch):
     world.publish(SECRET)
     async with open_cluster(world) as cluster:
         yield start
+
+
+def record_requests(monkeypatch):
+    """Return a list that gets each request to which a peer has responded."""
+    sent, request = [], Links.request
+
+    async def record(links, node, message, **options):
+        response = await request(links, node, message, **options)
+        sent.append(message)
+        return response
+
+    monkeypatch.setattr(Links, "request", record)
+    return sent
 
 
 async def test_each_client_stops_a_caller_that_forgets_to_check(world, start):
@@ -148,7 +168,7 @@ async def test_pattern_stops_a_retry_and_the_download_takes_the_new_route(world,
 @pytest.mark.parametrize("kind", [Lookup, WhichByHash, Survey])
 async def test_private_path_does_not_cost_the_rest_of_its_batch(start, monkeypatch, kind, is_late):
     caller = await start()
-    mesh, sent = caller.node.mesh, []
+    mesh, sent = caller.node.mesh, record_requests(monkeypatch)
     modules = [ModuleVersion(path, f"v1.0.{patch}") for patch in range(40) for path in (SECRET.path, WIDGET.path)]
     keys = [FileKey(module, FileKind.ZIP) for module in modules]
     request = Links.request
@@ -156,9 +176,7 @@ async def test_private_path_does_not_cost_the_rest_of_its_batch(start, monkeypat
     async def add_pattern_meanwhile(links, node, message, **options):
         if isinstance(message, kind):
             caller.add_pattern()
-        response = await request(links, node, message, **options)
-        sent.append(message)
-        return response
+        return await request(links, node, message, **options)
 
     monkeypatch.setattr(Links, "request", add_pattern_meanwhile)
     if not is_late:
@@ -195,6 +213,64 @@ async def test_notices_and_responses_are_checked_too(tmp_path):
             await bob.ask(ann.node_id, Echo("secret"), TIMEOUT)
 
 
+async def test_head_of_a_streamed_response_is_checked(tmp_path):
+    async with open_link_pools(tmp_path) as pools:
+        ann = await pools.start(may_send=lambda message: message != GetBytes(13))
+        bob = await pools.start()
+        assert await read_all(await bob.request(ann.node_id, GetBytes(12), deadline=soon())) == 12
+        with pytest.raises(PeerError):
+            await bob.request(ann.node_id, GetBytes(13), deadline=soon())
+
+
+async def test_clients_without_privacy_rules_send_no_module_path(world, tmp_path):
+    client = ProxyClient(HostReachability(), limits=UpstreamLimits(), environ={})
+    with closing(client), pytest.raises(Withheld):
+        await client.get(world.upstream.url, FileKey(WIDGET, FileKind.MOD).url_path, ResourceKind.MOD)
+    async with open_link_pools(tmp_path) as pools:
+        entrance = (await pools.start()).for_entrance(OTHER_SWARM)
+        assert not entrance.may_send(GetVersions(WIDGET.path))
+
+
+async def test_client_of_a_stopped_node_withholds_private_paths(world, tmp_path, monkeypatch):
+    monkeypatch.setenv("GOENV", "off")
+    config = load_config(
+        {"data": str(tmp_path), "upstream": world.upstream.url, "private": PATTERN}, {}, lambda: None
+    )
+    with ExitStack() as opened:
+        client = _DirectoryState(tmp_path, opened, None)._open_upstream(config)._client
+        with pytest.raises(Withheld):
+            await client.get(world.upstream.url, FileKey(SECRET, FileKind.MOD).url_path, ResourceKind.MOD)
+    assert world.request_count("secret") == 0
+
+
+async def test_every_operation_of_the_bucket_is_checked(start):
+    bucket, key = (await start(private=PATTERN)).bucket, FileKey(SECRET, FileKind.MOD).url_path
+    prefix = key.rpartition("/")[0]
+    for operation in (
+        lambda: bucket.get(key, 100),
+        lambda: bucket.head(key),
+        lambda: bucket.delete(key),
+        lambda: anext(bucket.pages(prefix)),
+        lambda: bucket.head(f"Unknown/{WIDGET.path}"),
+    ):
+        with pytest.raises(KeyWithheld):
+            await operation()
+
+
+async def test_survey_applies_the_patterns_of_the_work_that_asked(start, monkeypatch):
+    """The survey is sent by another task, which does not know the project."""
+    caller = await start()
+    sent = record_requests(monkeypatch)
+    surveys = caller.node.mesh.by_hash._surveys
+    decision = caller.node.upstream._privacy.for_project([lists_from_go_env({"GOPRIVATE": PATTERN})], SECRET.path)
+    with using_context(RequestContext(privacy=decision)):
+        channels = [surveys.ask(GetVersions(module.path)) for module in (SECRET, WIDGET)]
+    for channel in channels:
+        assert [answer async for answer in channel] == []
+    assert WIDGET.path in str(sent)
+    assert "secret" not in str(sent)
+
+
 async def test_director_forwards_a_path_that_is_private_only_for_itself(world):
     async with open_cluster(world) as cluster:
         director = await cluster.start("director", private=PATTERN)
@@ -223,6 +299,14 @@ async def test_private_path_goes_only_to_the_current_proxies(world):
         assert not may_send(world.upstream.url, f"search/{WIDGET.path}")  # an unknown form
 
 
+async def test_proxy_gets_no_lookup_of_a_path_that_is_kept_only_from_the_database(world):
+    async with world.node(no_sumdb=PATTERN) as client:
+        may_send = partial(may_request, client.node.upstream._privacy, world.upstream.url, is_for_others=False)
+        assert may_send(FileKey(SECRET, FileKind.MOD).url_path)
+        assert may_send(f"sumdb/{world.log.name}/lookup/{WIDGET}")
+        assert not may_send(f"sumdb/{world.log.name}/lookup/corp.example/!team/secret@v1.0.0")
+
+
 @part
 class NewMessage:
     wishes: tuple[GetVersions, ...]
@@ -238,6 +322,8 @@ def test_team_module_is_named_only_in_the_team_messages_and_never_for_a_guest():
     forbidden = [
         lookup,
         ForwardToHome("a" * 52, encode(lookup)),
+        Survey((encode(GetVersions(f"{PATTERN}/other")),), forward=True),
+        ForwardToHome("a" * 52, b"not a message"),
         Replicate((str(SECRET),)),
         NewMessage((question,), None),
         NewMessage((), SECRET.path),
@@ -254,13 +340,48 @@ def test_only_module_paths_are_taken_for_paths():
     assert fields == {"path", "module", "modules", "files", "name", "compiled", "first", "second"}
 
 
-async def test_fixture_reports_a_leak_to_each_recipient(start, leaks, monkeypatch):
-    caller = await start(private=PATTERN)
-    monkeypatch.setattr(Privacy, "_hides", lambda *_: False)
-    monkeypatch.setattr(Privacy, "_is_listed", lambda *_, **__: False)
+@pytest.fixture
+def break_privacy(monkeypatch):
+    """A function that makes every node treat all paths as public."""
+
+    def break_privacy():
+        monkeypatch.setattr(Privacy, "_hides", lambda *_: False)
+        monkeypatch.setattr(Privacy, "_is_listed", lambda *_, **__: False)
+        monkeypatch.setattr(Privacy, "may_send_to_proxy", allow_all)
+
+    return break_privacy
+
+
+@pytest.mark.parametrize("origin", ["settings", "env file", "command"])
+async def test_fixture_reports_a_leak_to_each_recipient(start, leaks, break_privacy, tmp_path, origin):
+    env_file = tmp_path / "go.env"
+    caller = await start(
+        private={"settings": PATTERN, "env file": None, "command": ""}[origin], environ={"GOENV": str(env_file)}
+    )
+    as_node = caller.node.mesh.links._context.run
+    if origin == "env file":
+        env_file.write_text(f"GOPRIVATE={PATTERN}\n")
+    elif origin == "command":
+        as_node(caller.add_pattern)
+    break_privacy()
     names = {"proxy": "a proxy", "database": "the checksum database", "peer": "a team", "bucket": "the bucket"}
     for recipient, name in names.items():
         async with trio.open_nursery() as nursery:
-            caller.node.mesh.links._context.run(nursery.start_soon, caller.send, recipient, SECRET)  # as the node
+            as_node(nursery.start_soon, caller.send, recipient, SECRET)
         with pytest.raises(AssertionError, match=f"{SECRET.path} to {name}"):
             leaks.assert_none()
+
+
+async def test_fixture_reports_a_private_zip_that_a_peer_has_requested(world, leaks, break_privacy):
+    world.publish(SECRET)
+    async with open_cluster(world) as cluster:
+        holder = await cluster.start("holder", private=PATTERN, no_proxy="none", no_sumdb="none")
+        await holder.file(SECRET, "zip")
+        peer = await cluster.start("peer", holder, upstream="off")
+        await wait_until_connected(holder, peer)
+        leaks.assert_none()
+        break_privacy()
+        digest = h1_digest(zip_h1(SECRET, world.zips[SECRET]))
+        await peer.node.mesh.by_hash.fetch(FileKey(SECRET, FileKind.ZIP), digest, BytesSink())
+    with pytest.raises(AssertionError, match=f"{SECRET.path} to a team"):
+        leaks.assert_none()
