@@ -42,7 +42,7 @@ class UpstreamChoice(NamedTuple):
     is_trusted: bool
 
 
-class GoUpstream:
+class UpstreamChooser:
     """Chooses the upstream of a node that listens on `listen` and started with `config` and Go's `values`.
 
     The `no_proxy` setting chooses the private paths for one particular upstream: the one that `setup` had recorded at

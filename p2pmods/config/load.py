@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from p2pmods.base.errors import UserError
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.config.broken_files import tolerate, unreported_problems
-from p2pmods.config.go_upstream import GoUpstream
+from p2pmods.config.go_upstream import UpstreamChooser
 from p2pmods.config.private_lists import (
     GO_NAMES,
     KEYS,
@@ -178,7 +178,7 @@ class _Loader:
                 parse_raw_value(BY_KEY["upstream"], RawValue(goproxy, "go env GOPROXY"))
             except InvalidSetting as error:  # The node keeps the upstream that was recorded.
                 config = replace(config, notices=(*config.notices, str(error)))
-        steps = GoUpstream(config, config.listen, values).choose(values).steps
+        steps = UpstreamChooser(config, config.listen, values).choose(values).steps
         if steps != config.upstream:
             self._set("upstream", steps, "go env GOPROXY", _format_value(steps, None))  # `config` shares the tables.
         return replace(config, upstream=steps)

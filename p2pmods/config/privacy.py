@@ -44,7 +44,7 @@ import structlog
 from p2pmods.base.concurrency.request_context import current_context, using_context
 from p2pmods.base.errors import StoreError
 from p2pmods.base.system.state_files import BrokenFile, read_json
-from p2pmods.config.go_upstream import GoUpstream
+from p2pmods.config.go_upstream import UpstreamChooser
 from p2pmods.config.pattern_normalization import EMPTY_VALUES
 from p2pmods.config.private_lists import (
     EVERYTHING,
@@ -64,7 +64,7 @@ from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Sequence
     from contextlib import AbstractContextManager
     from pathlib import Path
 
@@ -81,18 +81,6 @@ MAX_FILE_SIZE: Final = 64 << 20  # bytes
 MAX_REMEMBERED_LISTS: Final = 1000  # distinct saved lists; beyond this, every path is treated as private
 MAX_REQUESTED_PATHS: Final = 100_000  # paths remembered as public again; beyond this, all are forgotten
 MAX_PUBLIC_PATHS: Final = 100_000  # paths known to be public; beyond this, no more are recorded
-
-# Whether a path counts as being in a list when that list's patterns in the node's settings do not match it. None
-# means that the clients' environments decide. The column "set" replaces the list's own column if the user set the
-# list explicitly. The user has then chosen which private paths may be sent, for example to a corporate proxy.
-_IS_LISTED: Final[Mapping[tuple[bool, bool], Mapping[str, bool | None]]] = {
-    # Key: (private according to the settings, shared by a team).
-    (False, False): {"private": None, "no_proxy": None, "no_sumdb": None, "set": None},
-    (False, True): {"private": True, "no_proxy": True, "no_sumdb": True, "set": False},
-    (True, False): {"private": True, "no_proxy": None, "no_sumdb": None, "set": False},
-    # GONOPROXY omits a path that GOPRIVATE matches, so a corporate proxy serves it.
-    (True, True): {"private": True, "no_proxy": None, "no_sumdb": True, "set": False},
-}
 
 log = structlog.get_logger()
 
@@ -177,7 +165,7 @@ class Privacy:
         self._follows_gosumdb = config.origins["sumdb"].startswith(("go env", "default"))
         self.unchecked = UncheckedPaths(config.data)
         self._file = config.data / FILE_NAME
-        self._remembered: tuple[PrivateLists, ...] = (EVERYTHING,)
+        self._remembered: tuple[PrivateLists, ...] = (EVERYTHING,)  # the lists of all commands seen so far
         self._damage: BrokenFile | None = None
         try:
             self._remembered = read_saved_lists(config.data)
@@ -186,7 +174,7 @@ class Privacy:
             if listen is not None:
                 log.warning("cannot read saved private patterns", reason=str(error))
         readings = go.current()
-        self._upstream = GoUpstream(config, listen or config.listen, readings[0])
+        self._upstream = UpstreamChooser(config, listen or config.listen, readings[0])
         # `go` may be a wrapper script that reports settings that differ from Go's env files.
         self._startup_lists = () if self._merge_go_values(readings[0]) == self._settings else (self._settings,)
         self._reading = self._read(readings)
@@ -194,8 +182,8 @@ class Privacy:
         # The remembered lists and the node's own, ordered by when they were last in use.
         self._history = (*self._remembered, self._reading.lists[0])
         self._write_lock = threading.Lock()
-        self._requested: set[str] = set()
-        self._public: set[str] = set()
+        self._requested: set[str] = set()  # the paths that the remembered lists no longer hide; see `record_request`
+        self._public: set[str] = set()  # the paths that a pattern such as `*` does not hide; see `_is_exempt`
         self._not_exempt: set[str] = set()  # the paths that have been hidden because they were not in `_public`
         self._revealed_count = 0  # how many of those have entered `_public` since
         self.shared = SharedPaths()  # the paths shared by this node's teams; `set_shared` replaces it
@@ -475,12 +463,20 @@ class Privacy:
         node_lists = (reading or self._current()).lists
         if any(getattr(lists, key).matches(path) for lists in node_lists):
             return True
-        row = _IS_LISTED[any(lists.private.matches(path) for lists in node_lists), self.shared.matches(path)]
-        verdict = row["set" if key in self._explicit_keys else key]
-        if verdict is not None:
-            return verdict
+        is_private = any(lists.private.matches(path) for lists in node_lists)
+        is_shared = self.shared.matches(path)
+        if (is_private or is_shared) and key in self._explicit_keys:
+            return False  # The user has set this list, and so has chosen the private paths that it omits.
+        # If GONOPROXY omits a path that GOPRIVATE matches, a corporate proxy serves it.
+        has_corporate_proxy = is_private and key == "no_proxy"
+        if is_shared and not has_corporate_proxy:
+            return True
         if only is not None:
             return any(getattr(lists, key).matches(path) for lists in only)
+        return self._is_listed_by_any_command(key, path)
+
+    def _is_listed_by_any_command(self, key: str, path: str) -> bool:
+        """A running command always counts. One that has exited counts unless later settings release the path."""
         if not any(getattr(lists, key).matches(path) for lists in self._client_lists_for(path)):
             return False
         if any(getattr(lists, key).matches(path) for lists in self._sessions()):

@@ -19,7 +19,7 @@ from p2pmods.proxy.fetch.fetcher import Fetcher
 from p2pmods.proxy.fetch.moved_tags import MovedTagCheck
 from p2pmods.proxy.fetch.peers.activity import PeerActivity
 from p2pmods.proxy.fetch.peers.client import PeerFetcher
-from p2pmods.proxy.fetch.peers.head_start import HeadStart
+from p2pmods.proxy.fetch.peers.head_start import DelayAccount
 from p2pmods.proxy.fetch.peers.metadata_for_peers import PeerMetadataCache
 from p2pmods.proxy.fetch.peers.private_modules import PrivateModuleFetcher
 from p2pmods.proxy.fetch.peers.unsigned_versions import UnsignedVersions
@@ -184,9 +184,9 @@ def _build_peers(
     )
     unsigned = UnsignedVersions(context.store, core.signers)
     private_modules = PrivateModuleFetcher(ingest.ingester, ingest.manifests, unsigned, fetcher.meshes, limits=limits)
-    head_start = HeadStart(context.background, context.limits.head_start)
+    delay_account = DelayAccount(context.background, context.limits.head_start)
     return Peers(
-        head_start=head_start, fetcher=fetcher, private_modules=private_modules, metadata_cache=metadata_cache
+        delay_account=delay_account, fetcher=fetcher, private_modules=private_modules, metadata_cache=metadata_cache
     )
 
 

@@ -91,10 +91,10 @@ async def test_three_downloading_peers_make_a_room(cluster, nursery, monkeypatch
     seen = activity.PeerActivity(ann.node.swarms.meshes, nursery)
     assert seen.is_sole_downloader()
     for other in others:
-        assert not seen.is_room()
+        assert not seen.has_many_downloaders()
         await other.node.mesh.lookups.first_metadata(FileKey(WIDGET, FileKind.MOD), [ann.node_id], held_only=True)
         assert not seen.is_sole_downloader()
-    assert seen.is_room()
+    assert seen.has_many_downloaders()
 
 
 async def test_private_module_and_its_probes_wait_for_no_silent_teammate(world, cluster, monkeypatch):

@@ -5,8 +5,8 @@ A few of its properties matter at the bottom of that stack, such as whether the 
 Instead of being passed through every call, they are kept in one immutable object in a context variable, which trio
 copies into each new task and worker thread.
 
-The HTTP API sets the context once per request, with `waiters.client_waits`. Code further down can override one field
-for a block, for example with `fail_fast`. Background work starts in the default context.
+The HTTP API sets the context once per request, with `waiting_clients.client_waits`. Code further down can override
+one field for a block, for example with `fail_fast`. Background work starts in the default context.
 
 Work that is shared between requests runs in the context of the request that started it. So two requests may share
 work only if their contexts cannot lead to different results, and `RequestContext.sharing_key` defines when that is.
@@ -41,7 +41,7 @@ class PrivacyDecision(Protocol):
 
 
 class WaitingClients(Protocol):
-    """The part of `waiters.Waiters` that this module needs. That module imports this one."""
+    """The part of `waiting_clients.Waiters` that this module needs. That module imports this one."""
 
     @property
     def has_clients(self) -> bool:

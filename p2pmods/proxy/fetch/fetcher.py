@@ -105,13 +105,16 @@ def slow_team_sources(search: Search) -> SourceTable:
 
 
 def default_sources(search: Search) -> SourceTable:
-    """Yield the sources of a module that no team shares."""
+    """Yield the sources of a module that no team shares.
+
+    A node with peers usually gets a zip from `home`, which also downloads it from the bucket or the upstream if the
+    home grants the lease. The three sources before it are only for metadata.
+    """
     yield _source(search.neighbors_during_outage)
     yield _source(search.running_search)
     yield _source(search.metadata_cache, is_fail_fast=True, head_start=search.limits.upstream_head_start)
     yield _source(search.providers_before_bucket)
     yield _source(search.bucket_metadata)
-    # If the home grants the lease for a zip, this source downloads it from the bucket or the upstream itself.
     yield _source(search.home, is_fail_fast=True, head_start=search.home_head_start)
     yield _source(search.bucket, head_start=search.home_head_start)
     yield _source(search.upstream, is_fail_fast=True, head_start=search.limits.upstream_head_start)

@@ -31,7 +31,7 @@ from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.proxy.fetch.bucket_modules import PlaceholderInfo
 from p2pmods.proxy.fetch.peers.by_hash import LocalByHash
 from p2pmods.proxy.fetch.peers.claim_chain import ClaimChain
-from p2pmods.proxy.fetch.peers.head_start import Contest, HeadStart
+from p2pmods.proxy.fetch.peers.head_start import Contest, DelayAccount
 from p2pmods.proxy.ingest.fetch_result import FetchResult, NotInModuleCache, synthesized_info
 from p2pmods.proxy.ingest.spool import Spool
 from p2pmods.sources.upstream.errors import PolicyRefusal, Postponed
@@ -78,7 +78,7 @@ class Peers:
     fetcher: PeerFetcher
     private_modules: PrivateModuleFetcher
     metadata_cache: PeerMetadataCache
-    head_start: HeadStart
+    delay_account: DelayAccount
 
 
 @dataclass(slots=True, kw_only=True)
@@ -102,7 +102,7 @@ class Sources:
     local_by_hash: LocalByHash = field(init=False)
     # The result of the leading search for each file, which other searches wait for. See `Search.running_search`.
     searches: dict[Hashable, SharedWork[FetchResult | None]] = field(init=False, default_factory=dict)
-    # The results of the searches that have reached the upstream.
+    # The results of the searches that have reached `Search.upstream`. A peer's request for metadata waits for them.
     downloads: dict[FileKey, SharedWork[FetchResult | None]] = field(init=False, default_factory=dict)
     # When a wait for a peer's download last timed out, on the trio clock.
     last_wait_timeout: float = field(init=False, default=-math.inf)
@@ -120,7 +120,11 @@ class Sources:
 
 
 class _UpstreamAttempt(Enum):
-    """The state of `Search.upstream` while the upstream has not failed."""
+    """The state of `Search.upstream` while the upstream has not failed.
+
+    The download in a claim leaves it at ALLOWED. That one overlaps with no other, because it ends the hedging, and
+    the later sources wait for the claim.
+    """
 
     ALLOWED = auto()
     RUNNING = auto()
@@ -153,7 +157,6 @@ class Search:
         self._h1 = request.h1
         self._is_zip = key.kind is FileKind.ZIP
         # How long `home` may hold up `providers` while it waits for the upstream. A claim has its own deadline.
-        # This is unrelated to the hedge in `peers/head_start.py`, which applies to zips too.
         self.home_head_start = math.inf if self._is_zip else self.limits.upstream_head_start
         self._shared_key = key, client_env_for(key.module.path), is_command_offline()
         self._result: SharedWork[FetchResult | None] = SharedWork(current_waiters())
@@ -245,7 +248,7 @@ class Search:
         contest = Contest(link=self._sources.upstream.link(self._key.module.path))
         ask = partial(self._from_teammates, peers.private_modules, mesh, contest, is_last_resort=is_last_resort)
         from_teammates = partial(self._unless_redundant, ask)
-        return await peers.head_start.run(contest, from_teammates, partial(self._hedge, contest, self.origin))
+        return await peers.delay_account.run(contest, from_teammates, partial(self._hedge, contest, self.origin))
 
     async def _from_teammates(
         self, private_modules: PrivateModuleFetcher, mesh: Mesh, contest: Contest, *, is_last_resort: bool
@@ -270,7 +273,7 @@ class Search:
         assert self._sources.peers is not None
         if self.upstream_error is not None:
             return None
-        outcome = await self._download(self._h1, spool)
+        outcome = await self._download(spool, private_h1=self._h1)
         if isinstance(outcome, SourceError):
             return self._team if isinstance(self._team, Refused) else outcome
         self._sources.peers.private_modules.record_origin_download(self._key)
@@ -387,7 +390,7 @@ class Search:
         await peers.fetcher.wait_warmed_up()
         contest = Contest(link=self._sources.upstream.link(self._key.module.path))
         from_peers = partial(peers.fetcher.metadata_from_provider, self._key)
-        return await _from_peers(peers.head_start.run(contest, from_peers, self.bucket))
+        return await _from_peers(peers.delay_account.run(contest, from_peers, self.bucket))
 
     async def bucket_metadata(self) -> FetchResult | None:
         """Download an `.info` or `.mod` file from the bucket."""
@@ -427,15 +430,14 @@ class Search:
             return None
         assert self._sources.peers is not None
         contest = self._new_contest(peers)
-        from_peers = partial(self._claim if self._is_zip else self._metadata_from_home, peers, contest)
-        return await self._sources.peers.head_start.run(
-            contest, from_peers, partial(self._hedge, contest, self.upstream)
-        )
+        through_home = partial(self._claim if self._is_zip else self._metadata_from_home, peers, contest)
+        hedge = partial(self._hedge, contest, self.upstream)
+        return await self._sources.peers.delay_account.run(contest, through_home, hedge)
 
     def _new_contest(self, peers: PeerFetcher) -> Contest:
         return Contest(
             link=self._sources.upstream.link(self._key.module.path),
-            is_in_room=peers.activity.is_room,
+            is_in_demand=peers.activity.has_many_downloaders,
             timeout=math.inf if self._is_zip else self.limits.max_home_timeout,
         )
 
@@ -460,7 +462,7 @@ class Search:
             self._sources.downloads[self._key] = self._result
         self._upstream = _UpstreamAttempt.RUNNING
         try:
-            return await self._download(None, spool)
+            return await self._download(spool)
         finally:
             if self.upstream_error is None:  # A download that was canceled may be repeated.
                 self._upstream = _UpstreamAttempt.ALLOWED
@@ -566,30 +568,31 @@ class Search:
             nursery=sources.nursery,
             new_spool=partial(Spool, sources.store.temp),
             from_bucket=self.bucket,
-            from_upstream=partial(self._download, None),
+            from_upstream=self._download,
             upstream_error=lambda: self.upstream_error,
             on_peer_source=partial(sources.block_check.start, self._key),
         )
 
     async def _download(
-        self, h1: str | None = None, spool: Spool | None = None, incoming: IncomingFile | None = None
+        self, spool: Spool | None, incoming: IncomingFile | None = None, *, private_h1: str | None = None
     ) -> FetchResult | SourceError:
         """Download the file from the upstream.
 
-        A zip is written to `spool`, through `incoming` if peers are streaming it. Only a shared private module
-        needs `h1`; see `Ingester.ingest_zip`.
+        A zip is written to `spool`, through `incoming` if peers are streaming it. `private_h1` is the go.sum hash of
+        a private module that a team shares; see `Ingester.ingest_zip`.
         """
         sources, key = self._sources, self._key
         sources.prover.on_fetch_started(key)
         try:
             if not self._is_zip:
                 sink = BytesSink()
+                ingest = sources.ingester.ingest_metadata
                 return await sources.upstream.fetch_file(
-                    key, sink, lambda source: sources.ingester.ingest_metadata(key, sink.getvalue(), source, h1)
+                    key, sink, lambda source: ingest(key, sink.getvalue(), source, private_h1)
                 )
             with _discarded_on_error(spool or Spool(sources.store.temp)) as target:
                 delta = None if sources.deltas is None else sources.deltas.prepare(key, self._h1, target, incoming)
-                accept = partial(self._accept_zip, h1, target, incoming, delta)
+                accept = partial(self._accept_zip, private_h1, target, incoming, delta)
                 by_ranges = None if delta is None else delta.run
                 result = await sources.upstream.fetch_file(
                     key, incoming or target, accept, listener=incoming or NULL_LISTENER, by_ranges=by_ranges

@@ -16,7 +16,7 @@ from p2pmods.base.concurrency.supervision import Tasks
 from p2pmods.base.concurrency.waiting_clients import client_waits
 from p2pmods.base.errors import NotFound, Unavailable
 from p2pmods.proxy.fetch.limits import HeadStartLimits
-from p2pmods.proxy.fetch.peers.head_start import Contest, HeadStart
+from p2pmods.proxy.fetch.peers.head_start import Contest, DelayAccount
 from p2pmods.sources.upstream.proxy.link import LinkEstimate
 from tests.seeds import seeds
 
@@ -73,7 +73,7 @@ async def duration(command, fetch):
 
 def node(nursery, peer, upstream, *, is_measured=True, cpu_time=float, **options):
     """Return a function that fetches a file of some size, and returns the line that delivered it."""
-    head_start, link = HeadStart(Tasks(nursery), HeadStartLimits(), cpu_time), LinkEstimate(1)
+    head_start, link = DelayAccount(Tasks(nursery), HeadStartLimits(), cpu_time), LinkEstimate(1)
     link.record_response(upstream.round_trip, now=0)
     if is_measured:
         link.record_chunk(int(upstream.rate), since=0, now=1)
@@ -128,8 +128,8 @@ async def test_a_slow_peer_delivers_if_the_upstream_is_worse(autojump_clock, nur
     "options",
     [
         {"excuse": lambda: True},
-        {"is_in_room": lambda: True},
-        {"is_in_room": lambda: trio.current_time() < 1},
+        {"is_in_demand": lambda: True},
+        {"is_in_demand": lambda: trio.current_time() < 1},
         {"cpu_time": trio.current_time},
     ],
     ids=["the peer waits for the uplink", "room", "room that falls silent", "busy node"],
@@ -163,7 +163,7 @@ async def test_a_missing_file_waits_for_a_silent_peer_only_until_its_timeout(aut
     async def hedge():
         return NotFound("upstream", "no such module")
 
-    head_start = HeadStart(Tasks(nursery), HeadStartLimits(), float)
+    head_start = DelayAccount(Tasks(nursery), HeadStartLimits(), float)
     with client_waits(), trio.fail_after(0.5):
         outcome = await head_start.run(Contest(link=LinkEstimate(1), timeout=0.3), trio.sleep_forever, hedge)
     assert isinstance(outcome, NotFound)

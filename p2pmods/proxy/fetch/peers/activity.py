@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 DOWNLOAD_MESSAGES: Final = (Claim, Renew, GetMetadata, GetFile, Follow, GetPieces)
 ACTIVITY_TTL: Final = 5.0  # seconds after such a message for which its sender counts as downloading
 COUNT_TTL: Final = 0.005  # seconds for which the set of those peers is cached
-MIN_ROOM_PEERS: Final = 3  # downloading peers that make a room
-ROOM_TTL: Final = 30.0  # seconds for which a room outlasts their messages, which pause while `go` unpacks zips
+MANY_DOWNLOADERS: Final = 3  # the number of downloading peers that counts as many
+MANY_DOWNLOADERS_TTL: Final = 30.0  # seconds for which they still count; their messages pause while `go` unpacks
 PROBE_INTERVAL: Final = 0.1  # seconds between a response and the next probe
 MAX_PROBE_LATENCY: Final = 0.1  # seconds; a peer that takes longer is gone, or its connection is full
 PROBE_TIMEOUT: Final = 5.0  # seconds
@@ -48,21 +48,21 @@ class PeerActivity:
         self._probes: BoundedDict[str, _Probe] = BoundedDict(MAX_PROBED_PEERS)
         self._peers: set[str] = set()
         self._counted_at = -math.inf
-        self._room_until = -math.inf
+        self._many_until = -math.inf
 
     def is_sole_downloader(self) -> bool:
         """Return whether no peer seems to be downloading public modules."""
         return not self._downloading_peers() and not self._is_crowded()
 
-    def is_room(self) -> bool:
+    def has_many_downloaders(self) -> bool:
         """Return whether so many peers are downloading that each would get only a small share of the uplink."""
-        if len(self._downloading_peers()) >= MIN_ROOM_PEERS or self._is_crowded():
-            self._room_until = trio.current_time() + ROOM_TTL
-        return trio.current_time() < self._room_until
+        if len(self._downloading_peers()) >= MANY_DOWNLOADERS or self._is_crowded():
+            self._many_until = trio.current_time() + MANY_DOWNLOADERS_TTL
+        return trio.current_time() < self._many_until
 
     def has_other_followers(self, fetcher: str) -> bool:
         """Return whether other peers may be waiting for `fetcher` too. If it fails, only one should take over."""
-        return self.is_room() or any(peer != fetcher for peer in self._downloading_peers())
+        return self.has_many_downloaders() or any(peer != fetcher for peer in self._downloading_peers())
 
     def _is_crowded(self) -> bool:
         """Return whether a swarm is in crowd mode, where a leaf sees few of the others' requests."""
@@ -79,9 +79,9 @@ class PeerActivity:
     def is_responsive(self, mesh: Mesh, node: str) -> bool:
         """Return whether `node` answers promptly. It is probed for as long as the caller keeps asking.
 
-        A room would flood it with probes, and a node that needs a relay cannot get any. Both have other timeouts.
+        Many nodes would flood it with probes, and a node that needs a relay gets none. Both have other timeouts.
         """
-        if self.is_room() or mesh.bans.homes.needs_relay(node):
+        if self.has_many_downloaders() or mesh.bans.homes.needs_relay(node):
             return True
         now = trio.current_time()
         probe = self._probes[node] = self._probes.get(node, _Probe())

@@ -127,24 +127,23 @@ class ClaimChain:
             buffer = self.peers.new_buffer(mesh, self.key, self.new_spool())
             unused.callback(buffer.discard)
             while True:
-                sharing.close()
+                sharing.close()  # Withdraw the download of the previous source, if that has failed.
                 source, result, incoming = await claim.next_source(), None, None
                 claim.is_passed_on = isinstance(source, GoUpstream) and bool(later)
                 with claim.trying(source):
                     if isinstance(source, GoUpstream):
                         own = [] if source.owned_lease is None else [HeldLease(mesh, claim, source.owned_lease)]
-                        result, incoming = await (
-                            self._pass_on(later, earlier, own)
-                            if later
-                            else self._download_for_swarm([*earlier, *own], sharing)
-                        )
+                        if later:
+                            result, incoming = await self._pass_on(later, earlier, own)
+                        else:
+                            result, incoming = await self._download_for_swarm([*earlier, *own], sharing)
                     else:
                         self.on_peer_source()
                         with error_boundary("a download from peers", expected=P2pmodsError):
                             result = await self._receive(mesh, source, claim, buffer, earlier)
                         if result is None:
                             raise PeerError("", "failed to process its response")
-                        unused.pop_all()
+                        unused.pop_all()  # The buffer has become the result, so it must not be discarded.
                 if result is not None:
                     return result, incoming
 
@@ -187,7 +186,7 @@ class ClaimChain:
 
     async def _download_for_swarm(self, leases: Sequence[HeldLease], sharing: ExitStack) -> Obtained:
         """Download the zip for the whole swarm, so that the LAN reads only one copy from the bucket too."""
-        await self.contest.yield_to_hedge()
+        await self.contest.reserve_upstream()
         if (error := self.upstream_error()) is not None:
             raise error
         spool = self.new_spool()

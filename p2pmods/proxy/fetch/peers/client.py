@@ -397,7 +397,7 @@ class PeerFetcher:
         self.awaited_downloads += is_from_fetcher
         if is_from_fetcher:
             contest.excuse = partial(self.activity.is_responsive, mesh, provider)
-            contest.is_in_room = partial(self.activity.has_other_followers, provider)
+            contest.is_in_demand = partial(self.activity.has_other_followers, provider)
         try:
             with self._stream_prover.gate_for_peers(mesh, key, record) as buffer.gate:
                 if isinstance(source, FetchFrom):

@@ -13,8 +13,8 @@ When the delay reaches the head start, peers are *behind*, and each file that a 
 parallel download from the upstream. Peers keep sending, so they still deliver if the hedge fails. They are no longer
 behind once they have made up the delay, or the hedges prove no faster, or nothing has been late for a while.
 
-Hedges are not coordinated, so a room full of nodes would download one copy each. A public zip therefore gets none
-there, and its slow peers are left to the rule in `protocol/directory/slow_peer.py`.
+Hedges are not coordinated, so each of many nodes would download its own copy. A public zip therefore gets none
+while it is *in demand*, and its slow peers are left to the rule in `protocol/directory/slow_peer.py`.
 """
 
 from __future__ import annotations
@@ -50,13 +50,13 @@ T = TypeVar("T")
 class Contest:
     """The progress of peers and of the hedge on one file.
 
-    `link` leads to the file's upstream. Once `is_in_room` returns true, the file causes no delay. Whatever the
+    `link` leads to the file's upstream. Once `is_in_demand` returns true, the file causes no delay. Whatever the
     delay, the hedge starts if peers have kept a client waiting for `timeout` seconds without an excuse. From then
     on, a failure of the hedge ends their attempt too.
     """
 
     link: LinkEstimate
-    is_in_room: Callable[[], bool] = lambda: False  # see `PeerActivity.is_room`
+    is_in_demand: Callable[[], bool] = lambda: False  # see `PeerActivity.has_many_downloaders`
     timeout: float = math.inf
     # While a peer waits for its upstream, this returns whether that peer is responsive.
     excuse: Callable[[], bool] | None = None
@@ -72,26 +72,26 @@ class Contest:
     _peers: trio.CancelScope = field(default_factory=trio.CancelScope)
     _wakeup: trio.Event = field(default_factory=trio.Event)
     _has_hedge_failed: bool = False
-    _was_in_room: bool = field(init=False)
-    _is_closed: bool = False  # peers have nothing more to contribute
+    _was_in_demand: bool = field(init=False)
+    _is_closed: bool = False  # peers have nothing more to contribute, so no hedge may start
 
     def __post_init__(self) -> None:
-        self._was_in_room = self.is_in_room()
+        self._was_in_demand = self.is_in_demand()
 
     def received(self, count: int) -> None:
         """Record that `count` bytes have arrived from peers."""
         self._peer_bytes += count
-        self._has_been_in_room()
+        self._has_been_in_demand()
 
-    async def yield_to_hedge(self) -> None:
-        """Prepare for the peers' side to use the upstream itself. Cancel that side if the hedge already does."""
-        if self._close():
+    async def reserve_upstream(self) -> None:
+        """Let no more hedges start, so that the peers' side can use the upstream. Cancel it if one is running."""
+        self._is_closed = True
+        if self._is_hedging:
             self._peers.cancel()
             await trio.lowlevel.checkpoint()
 
-    def _close(self) -> bool:
-        """Let no more hedges start, and return whether one is running."""
-        self._is_closed = True
+    @property
+    def _is_hedging(self) -> bool:
         return self._hedge is not None and not self._hedge.cancel_called
 
     @property
@@ -102,10 +102,10 @@ class Contest:
     def _hedge_bytes(self) -> int:
         return 0 if self.hedge_sink is None else self.hedge_sink.size
 
-    def _has_been_in_room(self) -> bool:
+    def _has_been_in_demand(self) -> bool:
         """Return whether others may still want the file. They send few requests while they wait for a large one."""
-        self._was_in_room = self._was_in_room or self.is_in_room()
-        return self._was_in_room
+        self._was_in_demand = self._was_in_demand or self.is_in_demand()
+        return self._was_in_demand
 
     def _is_owed(self) -> bool:
         """Return whether a client is waiting for peers that have no excuse."""
@@ -122,7 +122,7 @@ class _Trial:
     hedge_bytes: int = 0
 
 
-class HeadStart:
+class DelayAccount:
     """A node's account of the delay. `cpu_time` returns the seconds for which the node has been running on a CPU."""
 
     def __init__(
@@ -151,7 +151,7 @@ class HeadStart:
         If neither has a result, return the last SourceError or None. A PolicyRefusal ends both.
         """
         if trio.current_time() >= self._late_at + self._limits.delay_ttl:
-            self._add_delay(-math.inf)
+            self._clear_delay()
         waiting = trio.CancelScope()
 
         async def from_peers() -> T | SourceError | None:
@@ -162,7 +162,8 @@ class HeadStart:
                 if not isinstance(outcome, SourceError):
                     self._settle(contest, is_delivered=outcome is not None)
             finally:
-                if not contest._close():
+                contest._is_closed = True
+                if not contest._is_hedging:
                     waiting.cancel()
             return outcome
 
@@ -201,8 +202,8 @@ class HeadStart:
                         contest._has_hedge_failed = True
                     elif not contest._is_closed:
                         self._late_at = trio.current_time()
-                        if contest._waited >= contest.timeout and not contest._has_been_in_room():
-                            self._add_delay(math.inf)  # The command's next request must not wait again.
+                        if contest._waited >= contest.timeout and not contest._has_been_in_demand():
+                            self._add_delay(self._limits.duration)  # The command's next request must not wait again.
                     return outcome
             finally:
                 self._count_bytes(contest)
@@ -210,7 +211,7 @@ class HeadStart:
         return None
 
     def _needs_hedge(self, contest: Contest) -> bool:
-        is_due = contest._waited >= contest.timeout or (self._is_behind and not contest._has_been_in_room())
+        is_due = contest._waited >= contest.timeout or (self._is_behind and not contest._has_been_in_demand())
         return is_due and contest._is_owed()
 
     async def _tick_while_needed(self) -> None:
@@ -233,7 +234,7 @@ class HeadStart:
             if contest._has_hedge_failed and contest._waited >= contest.timeout:
                 contest._peers.cancel()
         late = (contest for contest in owed if now - contest._client_since > contest._round_trip)
-        if not all(contest._has_been_in_room() for contest in late):
+        if not all(contest._has_been_in_demand() for contest in late):
             self._delay += idle  # The bytes of this tick are deducted before the delay is judged.
             self._late_at = now
         self._count_bytes(*self._contests)
@@ -275,7 +276,7 @@ class HeadStart:
         if 0 < trial.hedge_bytes < trial.peer_bytes * self._limits.min_speedup:
             self._losing_rate = min(trial.hedge_bytes, trial.peer_bytes) / (now - trial.started)
             self._lost_at = now
-            self._add_delay(-math.inf)
+            self._clear_delay()
 
     def _settle(self, contest: Contest, *, is_delivered: bool) -> None:
         """Account for the first round trip of a wait, which peers have either shortened or wasted."""
@@ -285,9 +286,12 @@ class HeadStart:
         share = 1 / max(sum(other._has_client() for other in self._contests), 1)  # Concurrent waits overlap.
         if is_delivered:
             self._add_delay(-share * max(contest._round_trip - waited, 0.0))
-        elif waited > MIN_ROUND_TRIP and not contest._has_been_in_room():
+        elif waited > MIN_ROUND_TRIP and not contest._has_been_in_demand():
             self._add_delay(share * min(contest._waited, contest._round_trip))
             self._late_at = trio.current_time()
+
+    def _clear_delay(self) -> None:
+        self._add_delay(-self._delay)
 
     def _add_delay(self, seconds: float) -> None:
         self._delay = min(max(self._delay + seconds, 0.0), self._limits.duration)
