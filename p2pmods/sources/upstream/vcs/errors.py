@@ -229,7 +229,7 @@ _SETTINGS_SYMPTOM: Final = re.compile(
     rf"|^{re.escape(_SSH_FAILED)}",
     re.IGNORECASE,
 )
-_FROM_HOST: Final = re.compile(r"remote: |returned error: |\?go-get=1: [0-9]{3} |git-upload-pack")
+_FROM_HOST: Final = re.compile(r"remote: |returned error: |reading \S+: [0-9]{3} |git-upload-pack")
 _HTTPS_HOST: Final = re.compile(r"""(?:unable to access '|Get ")https://(?:[^/\s]*@)?([^/?\s]+)""")
 
 
