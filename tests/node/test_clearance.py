@@ -144,6 +144,13 @@ async def test_pattern_stops_work_that_is_already_waiting(world, start, monkeypa
     assert world.request_count("secret") == 0
 
 
+async def test_withheld_request_opens_no_connection(start, monkeypatch):
+    caller = await start(private=PATTERN)
+    monkeypatch.setattr(ConnectionPool, "acquire", lambda *_: pytest.fail("the client asked for a connection"))
+    with pytest.raises(Withheld):
+        await caller.send("proxy", SECRET)
+
+
 async def test_pattern_stops_a_retry_and_the_download_takes_the_new_route(world, start, monkeypatch):
     caller = await start()
     sent = []

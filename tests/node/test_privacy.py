@@ -6,9 +6,9 @@ from functools import partial
 
 import pytest
 
-from p2pmods.base.errors import Refused
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.mesh.limits import MeshLimits, SwarmLimits
+from p2pmods.sources.upstream.errors import Withheld
 from tests.polling import wait_until
 from tests.world import WIDGET, open_world
 
@@ -98,7 +98,7 @@ async def test_newly_private_path_is_hidden_from_peers_and_the_checksum_database
             (tmp_path / "env").write_text("GOPRIVATE=git.corp.example\n")
             await node.status()  # any command takes at least this long
             assert not node.node.mesh.policy.may_ask(SECRET.path)
-            with pytest.raises(Refused, match="is private"):
+            with pytest.raises(Withheld, match="is private"):
                 await node.node.prover.start(SECRET).wait()
         assert world.request_count("secret") == 0
 

@@ -1,7 +1,7 @@
 """Decide whether a request may be sent to a proxy or a checksum database.
 
-`ProxyClient` asks just before each write to a connection, so a pattern also stops the requests that are queued or
-being retried. The module is read from the URL, which leaves callers nothing to declare or forget.
+`ProxyClient` asks when it gets a request and just before each write to a connection, so a pattern also stops the
+requests that are queued or being retried. The module is read from the URL, so callers have nothing to forget.
 """
 
 from __future__ import annotations

@@ -217,9 +217,10 @@ class ProxyClient:
         if (anonymous or is_for_guest()) and not self.is_anonymous(base):
             raise credentials_refusal(url)
         self._bases[url.authority] = base
-        # Fail fast now, before waiting for a slot.
-        _raise_if_circuit_open(url, self.reachability.retry_delay(url.authority, now=trio.current_time()))
         request = UpstreamRequest(base, path, url, kind, transfer, host, math.inf, goauth, anonymous, has_fallback)
+        # Both checks are repeated later. Here they spare the wait for a slot and a connection.
+        self.exchanges.check_clearance(request)
+        _raise_if_circuit_open(url, self.reachability.retry_delay(url.authority, now=trio.current_time()))
         self._add_host_to_pacer(request)
         postpone_if_paused(request)
         with self.uplink.in_use():

@@ -184,7 +184,7 @@ class Exchanges:
         sent_at = trio.current_time()
         with self._deadline(request, self._limits.response_timeout):
             connection, request.head = await self._pool.send_request(
-                acquired, url, data, watchdog, request.host, partial(self._check_clearance, request)
+                acquired, url, data, watchdog, request.host, partial(self.check_clearance, request)
             )
         now = trio.current_time()
         request.host.link.record_response(now - sent_at, now=now)
@@ -195,7 +195,8 @@ class Exchanges:
             request.host.concurrency.record_accepted(now=now)
         return connection, request.head
 
-    def _check_clearance(self, request: UpstreamRequest) -> None:
+    def check_clearance(self, request: UpstreamRequest) -> None:
+        """Raise Withheld if the recipient must not see the module path in the request."""
         if not self._clearance(request.base, request.path, is_for_others=request.is_chosen_by_others):
             raise Withheld(request.url.name, "not requested, because the module path is private")
 
