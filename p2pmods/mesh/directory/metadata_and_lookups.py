@@ -190,11 +190,7 @@ class LookupClient:
 
     async def metadata_as_home(self, key: FileKey) -> tuple[str, MetadataBody] | None:
         """Get metadata whose home is this node from one known provider. Return None unless that works promptly."""
-        holders = [
-            holder.node
-            for holder in self._directory.server.holders(self._mod_key(key.module))
-            if holder.node != self._context.node
-        ]
+        holders = self._usable(self._directory.server.holders(self._mod_key(key.module)))
         return await self.first_metadata(key, holders[:1], held_only=True, first_response_timeout=DEFAULT_HEAD_START)
 
     async def metadata_from_provider(self, key: FileKey, seconds: float) -> tuple[str, MetadataBody] | None:
@@ -202,8 +198,7 @@ class LookupClient:
         if (cached := self._cached_response(key)) is not None:
             return cached
         with lag_tolerant_timeout(seconds):
-            holders = await self.locate(FileKey(key.module, FileKind.MOD))
-            nodes = [holder.node for holder in holders if holder.node != self._context.node]
+            nodes = self._usable(await self.locate(FileKey(key.module, FileKind.MOD)))
             return await self.first_metadata(key, nodes[:1], held_only=True)
         return None
 
@@ -212,7 +207,7 @@ class LookupClient:
 
         Return None if no peer delivers it.
         """
-        holders = [holder.node for holder in await self.locate(FileKey(key.module, FileKind.MOD))]
+        holders = self._usable(await self.locate(FileKey(key.module, FileKind.MOD)))
         found = await self.first_metadata(key, holders[: self._limits.max_providers], held_only=True)
         if found is None:
             excluded = self._context.home_bans.avoided(now=trio.current_time()) | {self._context.node}
@@ -220,6 +215,12 @@ class LookupClient:
             with trio.move_on_after(self._limits.all_homes_metadata_timeout):
                 found = await self.first_metadata(key, homes, held_only=False)
         return found
+
+    def _usable(self, holders: Iterable[Provider]) -> list[str]:
+        """Return the IDs of the other providers, except those that are banned for bad data."""
+        bans, now = self._context.provider_bans, trio.current_time()
+        others = (holder.node for holder in holders if holder.node != self._context.node)
+        return [node for node in others if not bans.is_banned_for_bad_data(node, now=now)]
 
     async def first_metadata(
         self, key: FileKey, nodes: Sequence[str], *, held_only: bool, first_response_timeout: float | None = None

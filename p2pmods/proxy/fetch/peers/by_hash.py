@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from p2pmods.store.trust.file_verification import ExpectedHash
     from p2pmods.store.types import StoredFile
 
-MAX_WRONG_RESPONSES: Final = 3  # How many peers may send the wrong content for one hash before the node stops asking.
+MAX_WRONG_RESPONSES: Final = 3  # How many peers may send the wrong content for one file before the node stops asking.
 
 log = structlog.get_logger()
 

@@ -38,7 +38,7 @@ from p2pmods.mesh.transfer.incoming_files import IncomingFile
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.protocol.directory.claimant import FetchFrom
 from p2pmods.proxy.fetch.cache_contents import listed_kind
-from p2pmods.proxy.fetch.peers.by_hash import receive_by_hash
+from p2pmods.proxy.fetch.peers.by_hash import MAX_WRONG_RESPONSES, receive_by_hash
 from p2pmods.proxy.fetch.peers.claimed_versions import select_claimed
 from p2pmods.proxy.ingest.ingester import Ingester, ingest_peer_metadata, ingest_peer_zip
 from p2pmods.proxy.ingest.spool import MAX_IN_MEMORY, Spool
@@ -280,9 +280,13 @@ class PeerFetcher:
         the caller can synthesize the `.info`.
         """
         for mesh in self.directories(key.module.path):
-            found = await mesh.lookups.metadata_from_anyone(key)
-            if found is not None and (result := await self._ingest_metadata(mesh, key, *found)) is not None:
-                return result
+            for _ in range(MAX_WRONG_RESPONSES):
+                if (found := await mesh.lookups.metadata_from_anyone(key)) is None:
+                    break
+                if (result := await self._ingest_metadata(mesh, key, *found)) is not None:
+                    return result
+                if not mesh.bans.is_banned_for_bad_data(found[0]):  # The same peer would be asked again.
+                    break
         if key.kind is FileKind.INFO:
             mod = FileKey(key.module, FileKind.MOD)
             if any([await mesh.lookups.locate(mod) for mesh in self.directories(key.module.path)]):

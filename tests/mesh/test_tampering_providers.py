@@ -1,0 +1,52 @@
+"""One peer that sends a tampered go.mod cannot hide the other providers during an outage."""
+
+from __future__ import annotations
+
+import pytest
+
+from p2pmods.protocol.directory.messages import Location, Lookup, LookupReply
+from p2pmods.protocol.transfer.messages import (
+    FETCH_YOURSELF,
+    READY,
+    GetMetadata,
+    MetadataBody,
+    MetadataFiles,
+    MetadataHead,
+    pack_metadata,
+)
+from simulations import upstream_faults as faults
+from tests.mesh.hostile_peer import digest, open_eve, replying, sending, versions_at
+from tests.mesh.limits import QUICK_FAILURE
+from tests.world import WIDGET
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_prefetch"), QUICK_FAILURE]
+
+GO_MOD = f"module {WIDGET.path}\n".encode()
+
+
+def sending_go_mod(data, when):
+    """Return a handler that has no file until `when()` is true, and then sends this go.mod."""
+    send = sending(MetadataHead(READY), pack_metadata(MetadataBody(MetadataFiles(None, data), None)))
+    return lambda call: (send if when() else replying(MetadataHead(FETCH_YOURSELF)))(call)
+
+
+@pytest.mark.parametrize("moment", ["before the upstream", "after the upstream"])
+async def test_next_provider_delivers_and_the_banned_one_is_not_asked_again(pair, tmp_path, moment):
+    world, ann, eve = pair.world, pair.ann, pair.eve
+    world.upstream.fault(".mod", faults.status(500))
+    async with open_eve(tmp_path / "dan", ann, 2) as dan:
+        not_at_eve = versions_at(dan.node_id, eve.node_id)
+        at_dan = versions_at(dan.node_id, ann.node_id, iter(lambda: not_at_eve().version, ""))
+        holders = tuple(peer.holder(GO_MOD, digest(GO_MOD)) for peer in (eve, dan))
+        dan.handlers[Lookup] = replying(LookupReply((Location(holders, None),), (eve.record, dan.record)))
+        eve.handlers[GetMetadata] = sending_go_mod(
+            GO_MOD + b"go 1.1\n", lambda: moment == "before the upstream" or world.request_count(".mod")
+        )
+        # Dan is the home too, and would otherwise deliver before any provider is asked.
+        dan.handlers[GetMetadata] = sending_go_mod(GO_MOD, lambda: pair.mesh.bans.is_banned(eve.node_id))
+        assert (await ann.file(world.publish(at_dan()), "mod")).content == GO_MOD
+
+        requests, upstream_requests = eve.count(GetMetadata), world.request_count(".mod")
+        dan.handlers[GetMetadata] = sending_go_mod(GO_MOD, lambda: world.request_count(".mod") > upstream_requests)
+        assert (await ann.file(world.publish(at_dan()), "mod")).content == GO_MOD
+        assert eve.count(GetMetadata) == requests
