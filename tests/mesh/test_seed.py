@@ -394,6 +394,41 @@ async def test_tampered_copy_is_not_stored_and_its_provider_is_banned(
     assert (await seed.status())["alarms"] == []
 
 
+async def test_seed_blames_the_provider_that_began_a_tampered_zip_and_then_avoids_it(
+    world: World, cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    seed = await cluster.start("seed", seed=True)
+    mesh = seed.node.mesh
+    assert mesh is not None
+
+    def zip_for(wanted) -> bytes:
+        return world.zips[ModuleVersion(wanted.path, wanted.version)]
+
+    async def send_wrong_start(call) -> None:
+        data = zip_for(call.message)
+        await sending(FileHead(len(data), digest(data)), b"x" * 100)(call)
+
+    async def send_rest(call) -> None:
+        data = zip_for(call.message)
+        await sending(FileHead(len(data), digest(data)), data[call.message.offset :])(call)
+
+    async def locate_both(keys):
+        await trio.lowlevel.checkpoint()
+        data = zip_for(keys[0].module)
+        return dict.fromkeys(keys, (eve.holder(data, digest(data)), dan.holder(data, digest(data))))
+
+    async with open_eve(tmp_path / "eve", seed) as eve, open_eve(tmp_path / "dan", seed, 2) as dan:
+        eve.handlers[GetFile], dan.handlers[GetFile] = send_wrong_start, send_rest
+        monkeypatch.setattr(mesh.lookups, "locate_all", locate_both)
+        await request_replication(dan, seed, str(world.publish(SMALL)))
+        await wait_until(lambda: mesh.bans.is_banned(eve.node_id) or mesh.bans.is_banned(dan.node_id))
+        assert not mesh.bans.is_banned(dan.node_id)
+
+        await request_replication(dan, seed, str(world.publish(PLAIN)))
+        await wait_until(lambda: dan.count(GetFile) > 1)
+        assert eve.count(GetFile) == 1
+
+
 async def test_seed_does_not_copy_what_a_guest_downloads(world: World, cluster: Cluster) -> None:
     seed = await cluster.start("seed", seed=True, upstream="off")
     ann = await cluster.start("ann", seed)

@@ -35,6 +35,18 @@ async def test_reconnect_and_network_change_lift_different_bans() -> None:
     assert (banned_roles("ann"), banned_roles("eve")) == (set(), {"homes", "providers"})
 
 
+async def test_ban_for_bad_data_lasts_ten_minutes(mock_clock) -> None:
+    bans = PeerBans("me", frozenset)
+    bans.unban_all()  # A recent network change excuses only timeouts.
+    bans.ban("eve")
+
+    for seconds, is_banned in ((599, True), (1, False)):
+        mock_clock.jump(seconds)
+        bans.unban("eve")
+        is_banned_as_home = bans.homes.is_banned("eve", now=trio.current_time())
+        assert {bans.is_banned("eve"), bans.is_banned_for_bad_data("eve"), is_banned_as_home} == {is_banned}
+
+
 async def test_linked_node_counts_as_reachable_despite_a_ban() -> None:
     bans = PeerBans("me", lambda: frozenset({"ann"}))
     for node in ("ann", "bob"):

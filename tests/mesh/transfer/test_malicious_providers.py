@@ -24,6 +24,7 @@ from tests.go.gomod.deflate_streams import deflate_incomplete_codes
 from tests.mesh.hostile_pair import SHORT_TIMEOUTS
 from tests.mesh.hostile_peer import digest, never_responding, open_eve, refusing, replying, sending, versions_at
 from tests.polling import wait_until
+from tests.store.trust.lenient_inflater import accept_incomplete_codes
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -34,6 +35,11 @@ if TYPE_CHECKING:
     from tests.mesh.hostile_pair import HostilePair
 
 pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def _use_lenient_inflater(monkeypatch: pytest.MonkeyPatch) -> None:
+    accept_incomplete_codes(monkeypatch, b"package widget\n")
 
 
 def good_files(module: ModuleVersion) -> dict[str, bytes]:

@@ -24,6 +24,7 @@ from p2pmods.testing.upstream_exchange import send
 from simulations import upstream_faults as faults
 from tests.go.gomod.deflate_streams import deflate_incomplete_codes
 from tests.polling import TIMEOUT, wait_until
+from tests.store.trust.lenient_inflater import accept_incomplete_codes
 from tests.world import WIDGET, open_cluster, wait_until_connected, zip_h1
 
 if TYPE_CHECKING:
@@ -218,9 +219,12 @@ async def test_a_damaged_base(upgrade: Upgrade, damage: Callable[[bytes], bytes]
     assert upgrade.plain_downloads == 1
 
 
-async def test_a_base_whose_deflate_stream_go_would_reject_is_not_used(upgrade: Upgrade) -> None:
+async def test_a_base_whose_deflate_stream_go_would_reject_is_not_used(
+    upgrade: Upgrade, monkeypatch: pytest.MonkeyPatch
+) -> None:
     # Both streams hold the same text in as many bytes. Only the fast inflater accepts the first.
     text = b"u" * 11
+    accept_incomplete_codes(monkeypatch, text)
     incomplete = deflate_incomplete_codes(text)
     empty_blocks, rest = divmod(len(incomplete) - len(text) - 5, 5)
     valid = b"\0\0\0\xff\xff" * empty_blocks + b"\1\x0b\0\xf4\xff" + text

@@ -148,6 +148,7 @@ async def test_malware_is_not_fetched_from_the_next_proxy_in_the_list(world):
         assert [(await node.file(WIDGET, "zip")).status_code for _ in range(2)] == [403, 403]
 
 
+@pytest.mark.usefixtures("no_prefetch")  # A prefetched go.mod would bring the notice too.
 async def test_zip_in_the_module_cache_needs_a_verdict_too(world, tmp_path):
     world.publish()
     cached = tmp_path / "modcache" / "cache" / "download" / ZIP.url_path

@@ -24,6 +24,7 @@ from p2pmods.store.trust.evidence import Source, SourceKind
 from p2pmods.testing.upstream_exchange import Fault, UpstreamExchange, send
 from simulations import upstream_faults as faults
 from tests.go_commands import go, project, run_go
+from tests.polling import wait_until
 from tests.privacy import FixedPrivacy
 from tests.proxy.fetch.dated_versions import LATEST, LIST, ago, listed, publish, set_info_time, widget
 from tests.proxy.limits import QUICK_RETRIES
@@ -68,6 +69,13 @@ async def test_patterns_of_another_command_do_not_let_a_backdated_version_throug
         await node.control("POST", "sessions", {"private": [{"no_sumdb": WIDGET.path}]})
         found = await go(node, project(world, []), f"list -m -versions {WIDGET.path}")
         assert found.stdout.split()[1:] == [b"v1.0.0"]
+
+
+async def test_unused_node_with_a_cooldown_records_a_tree_head(world: World) -> None:
+    publish(world, "v1.0.0")
+    async with world.node(cooldown="7d") as node:
+        sizes = await wait_until(lambda: list(node.node.sumdb.growth.sizes.values()), timeout=10)
+    assert sizes == [world.log.size]
 
 
 async def test_version_without_a_record_is_hidden(world: World) -> None:

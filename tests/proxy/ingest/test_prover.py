@@ -144,6 +144,20 @@ async def test_late_mismatch_removes_the_file_and_names_the_clients_that_got_it(
     assert [delivery["client"] for delivery in facts["served_to"]] == ["127.0.0.1"]
 
 
+async def test_late_mismatch_counts_every_delivery_of_a_go_mod(world: World) -> None:
+    world.publish()
+    world.upstream.files[f"/{FileKey(WIDGET, FileKind.MOD).url_path}"] = b"module example.org/evil\n"
+    world.log.omit("lookup/")
+    async with world.node() as node:
+        for _ in range(3):  # A verified file would come from the response cache the third time.
+            assert (await node.file(WIDGET, "mod")).status_code == 200
+            await node.node.commands.wait_written()
+        world.log.clear_faults()
+        await node.node.prover.attach_proof(WIDGET, await node.node.sumdb.prove(WIDGET))
+        [alarm] = (await node.control("GET", "alarms"))["alarms"]
+        assert len(alarm["facts"]["served_to"]) == 3
+
+
 async def test_queue_looks_up_its_own_records_first_and_asks_homes_for_the_rest(
     tmp_path: Path,
 ) -> None:

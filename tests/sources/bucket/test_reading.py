@@ -112,6 +112,18 @@ async def test_tampered_checksum_data_never_verifies_a_file(world, bucket, name,
     assert response.status_code != 200 or response.content == world.zips[WIDGET]
 
 
+async def test_a_record_from_a_forked_log_freezes_the_database(world, bucket):
+    world.publish()
+    fork = world.log.fork(1)
+    for log in (world.log, fork):
+        log.grow(1)
+    await bucket.put(f"sumdb/{fork.name}/lookup/{WIDGET}", fork.respond(f"lookup/{WIDGET}")[1])
+    async with world.node(bucket=bucket.url) as client:
+        await client.node.sumdb.latest()
+        assert not (await client.get(f"/sumdb/{fork.name}/lookup/{WIDGET}")).is_success
+        assert (await client.status())["sumdb"]["state"] == "frozen"
+
+
 async def test_a_file_without_a_checksum_record_is_not_served(world, bucket, no_prefetch):
     invented = ModuleVersion(WIDGET.path, "v9.0.0+incompatible")
     await fill(bucket, world)

@@ -14,6 +14,7 @@ from p2pmods.base.errors import NotFound, SumdbSecurityError, Unavailable
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.sumdb.records import lookup_path, parse_lookup
 from p2pmods.protocol.wire.sumdb_messages import RecordBundle
+from p2pmods.sources.sumdb_client.upstream_source import RemoteLog
 from p2pmods.testing.sumdb import ForkableLog
 from tests.go.sumdb.reference import GoClient, SecurityError
 from tests.sources.sumdb_client.world import LIMITS, LogSource, go_client, install_client, open_node
@@ -162,6 +163,8 @@ async def test_frozen_database_accepts_nothing_new_from_any_source(
         source.log.roll_back(601)
         with pytest.raises(SumdbSecurityError, match="frozen"):
             await node.prove(early)
+        with pytest.raises(SumdbSecurityError, match="frozen"):
+            await node.prove_from(early, RemoteLog(source.log.name, source))  # as `p2pmods import` does
         source.log.clear_faults()
         for module in (early, newest):
             with pytest.raises(SumdbSecurityError, match="frozen"):

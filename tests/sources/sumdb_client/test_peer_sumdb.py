@@ -185,6 +185,17 @@ async def test_fork_found_by_the_peer_client_freezes_both_clients(data: Path, so
         assert list((data / "evidence").iterdir())
 
 
+async def test_fork_found_by_the_main_client_stops_lookups_for_peers(data: Path, source: LogSource) -> None:
+    fork = source.log.fork(at=100)
+    fork.grow(10)
+    async with open_clients(data, source) as clients:
+        await clients.main.prove(TOML)
+        await clients.for_peers.start(source.log.grow(1)[0]).wait()
+        assert await clients.main.check_peer_head(fork.head(), "ann") == PeerHeadResult.FROZEN
+        with pytest.raises(SumdbError, match="frozen"):
+            await clients.for_peers.start(source.log.grow(1)[0]).wait()
+
+
 async def test_lookup_beyond_the_concurrency_limit_fails_at_once(data: Path, source: LogSource) -> None:
     async with open_clients(data, source, max_in_flight=1) as clients:
         first, second = clients.for_peers.start(TOML), clients.for_peers.start(source.log.grow(1)[0])
