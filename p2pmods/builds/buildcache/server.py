@@ -3,7 +3,8 @@
 An archive reveals much of its source, and of the source of everything it imports: constants, embedded files and the
 bodies of inlinable functions. So a teammate gets it only if they could also get the zip of each of those modules.
 That is the case if the checksum database lists the zip, if the team shares the module's private path, or if the
-teammate knows the zip's hash. Nobody gets it if one of those versions is refused (see `p2pmods.config.policy`).
+teammate knows the hash of a zip that did not need this user's Git login. Nobody gets it if one of those versions is
+refused (see `p2pmods.config.policy`).
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ import trio
 from p2pmods.base.errors import StoreError
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.go.gomod.inflate import compress_fast
+from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.incoming_files import CHUNK_SIZE
 from p2pmods.protocol.buildcache import (
@@ -123,7 +125,7 @@ class BuildCacheServer:
                 return False
             return mesh.policy.may_ask(source.path) and (
                 mesh.policy.is_team_module(source.path)
-                or self._knows_hash(peer, source, tags)
+                or (self._knows_hash(peer, source, tags) and not _is_personal(mesh, source))
                 or _is_verified(mesh, source)
             )
 
@@ -143,6 +145,10 @@ class BuildCacheServer:
             if tag in tags:
                 self._grants[tag] = None
             return tag in self._grants
+
+
+def _is_personal(mesh: Mesh, source: SourceModule) -> bool:
+    return mesh.context.peer_files.is_personal(ModuleVersion(source.path, source.version))
 
 
 def _is_verified(mesh: Mesh, source: SourceModule) -> bool:

@@ -111,6 +111,9 @@ class FilesForPeers(Protocol):
     def has_by_hash(self, key: FileKey, h1: str) -> bool:
         """Return whether `open_by_hash` would probably find the file. This blocks briefly."""
 
+    def is_personal(self, module: ModuleVersion) -> bool:
+        """Return whether the version came from Git with this user's login, and is neither public nor the team's."""
+
     async def reverify(self, module: ModuleVersion) -> bool:
         """Verify again the module's files that have changed, for example by a restore. Return False if none has."""
 

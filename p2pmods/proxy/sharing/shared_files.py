@@ -96,7 +96,7 @@ class SharedFiles:
         """
         if not self._policy.may_ask(key.module.path):
             return None
-        if not (self._policy.is_public or self._is_personal(key.module)):
+        if not (self._policy.is_public or self.is_personal(key.module)):
             result = await self._fetcher.local_by_hash.find(key, h1)
             return None if result is None else _open_result(result)
         if not await trio.to_thread.run_sync(self._local_files.has_usable, key, h1):
@@ -128,7 +128,7 @@ class SharedFiles:
                 hashes.add(h1)
         return tuple(sorted(hashes)[:MAX_UNSIGNED_HASHES])
 
-    def _is_personal(self, module: ModuleVersion) -> bool:
+    def is_personal(self, module: ModuleVersion) -> bool:
         """Return whether the version came from Git with this user's login, and is neither public nor the team's."""
         keys = [FileKey(module, kind) for kind in FileKind]
         pending = list(filter(None, map(self._fetcher.get_uncommitted, keys)))
@@ -157,7 +157,7 @@ class SharedFiles:
         """Return whether `open_by_hash` would probably find the file. Blocks briefly."""
         if not self._policy.may_ask(key.module.path):
             return False
-        return self._local_files.has_usable(key, h1) and not self._is_personal(key.module)
+        return self._local_files.has_usable(key, h1) and not self.is_personal(key.module)
 
     async def reverify(self, module: ModuleVersion) -> bool:
         """Verify again any files of `module` that changed on disk, and return whether there were any.

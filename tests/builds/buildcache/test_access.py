@@ -9,9 +9,11 @@ import trio
 
 from p2pmods.base.errors import PeerRefused
 from p2pmods.config.policy.marks import MarkState
+from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.protocol.buildcache import GetCompiled, ListCompiled, make_tag, source_tag, unpack_attestations
 from tests.builds.buildcache.team import HIGH, LOW, SHARED, Team
 from tests.config.config_files import configure, deny
+from tests.mesh.git_login import download_with_login
 from tests.world import open_cluster, zip_h1
 
 pytestmark = [pytest.mark.slow, pytest.mark.go]
@@ -54,6 +56,28 @@ async def test_an_unverified_module_and_its_importers_go_only_to_a_teammate_who_
         wrong_hash, other_nodes_tag = source_tag(bob.id, str(LOW), h1[HIGH]), source_tag(ann.id, str(LOW), h1[LOW])
         assert await obtainable(bob, ann, high, wrong_hash, other_nodes_tag) == {"unicode/utf8"}
         assert await obtainable(bob, ann, high, source_tag(bob.id, str(LOW), h1[LOW])) == SHARED
+
+
+async def test_a_record_with_another_hash_does_not_make_a_package_public(world):
+    async with open_cluster(world) as cluster:
+        team = Team(cluster, unrecorded={LOW})
+        ann, bob = await team.machine("ann"), await team.machine("bob")
+        await ann.compile_and_offer()
+        world.log.add(LOW, zip_h1(HIGH, world.zips[HIGH]), hash_go_mod(b"another go.mod"))
+        await ann.client.node.sumdb.prove(LOW)
+        assert await obtainable(bob, ann) == {"unicode/utf8"}
+
+
+async def test_a_module_from_a_git_login_is_withheld_even_from_a_teammate_who_knows_its_hash(world, monkeypatch):
+    async with open_cluster(world) as cluster:
+        team = Team(cluster, unrecorded={LOW})
+        ann = await team.machine("ann")
+        download_with_login(monkeypatch, ann.client)
+        assert (await ann.client.file(LOW, "zip")).status_code == 200
+        await ann.compile_and_offer()
+        bob = await team.machine("bob")
+        tags = [source_tag(bob.id, str(module), zip_h1(module, world.zips[module])) for module in (LOW, HIGH)]
+        assert await obtainable(bob, ann, *tags) == {"unicode/utf8"}
 
 
 @pytest.mark.usefixtures("reload_at_once")
