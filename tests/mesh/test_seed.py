@@ -15,7 +15,9 @@ from p2pmods.base.concurrency.singleflight import SharedWork
 from p2pmods.base.errors import PeerRefused, SumdbError
 from p2pmods.builds.replication.seed_queue import FOREIGN_NETWORK
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.mesh.directory.keys import key_of_file
+from p2pmods.mesh.directory.seed_requests import SeedRequests
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.mesh.transfer.piece_client import PieceClient
@@ -31,6 +33,7 @@ from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.testing.modzips import make_module_zip
 from tests.builds.projects.samples import add_project
 from tests.mesh.hostile_peer import digest, open_eve, sending, versions_at
+from tests.mesh.private_swarms import OFFICE, join
 from tests.mesh.seed_progress import has_zip, seed_report, wait_copied, wait_report
 from tests.node.api.shares import request_paths, shared
 from tests.polling import wait_until
@@ -442,7 +445,7 @@ async def test_seed_does_not_copy_what_a_guest_downloads(world: World, cluster: 
     assert announced(ann) == {PLAIN}
 
 
-@pytest.mark.parametrize("reason", ["local project", "damaged list"])
+@pytest.mark.parametrize("reason", ["local project", "damaged list", "second team"])
 async def test_seed_is_not_told_of_downloads_that_may_be_for_a_hidden_project(
     world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch, reason: str
 ) -> None:
@@ -454,7 +457,10 @@ async def test_seed_is_not_told_of_downloads_that_may_be_for_a_hidden_project(
 
     monkeypatch.setattr(SharingPolicy, "may_tell_seeds", record)
     async with world.node("ann") as ann:
-        await add_project(world, ann, local=True)
+        if reason == "second team":
+            await join(ann, swarm=replace(OFFICE, patterns=Patterns("corp.example")))
+        else:
+            await add_project(world, ann, local=True)
     if reason == "damaged list":
         (ann.node.config.data / "projects.json").write_text("{")
     seed = await cluster.start("seed", seed=True, upstream="off")
@@ -465,3 +471,24 @@ async def test_seed_is_not_told_of_downloads_that_may_be_for_a_hidden_project(
     await wait_offered(seed)
     report = await seed_report(seed)
     assert (any(answers), report["waiting"], report["copied"]) == (False, 0, 0)
+
+
+async def test_path_that_has_become_private_is_left_out_of_the_offer_to_a_seed(
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    offered, offer = [], SeedRequests._offer
+
+    async def record(requests: SeedRequests, node: str, names: list[str]) -> int:
+        offered.extend(names)
+        return await offer(requests, node, names)
+
+    monkeypatch.setattr(SeedRequests, "_offer", record)
+    ann = await cluster.start("ann")
+    for module in (SMALL, PLAIN):
+        await fetch(ann, world.publish(module))
+    await wait_until(lambda: announced(ann) == {SMALL, PLAIN})
+    await ann.control("POST", "sessions", {"private": [{"private": SMALL.path}]})
+    seed = await cluster.start("seed", ann, seed=True, upstream="off")
+    await wait_until(lambda: offered)
+    assert {name.partition("@")[0] for name in offered} == {PLAIN.path}
+    await wait_copied(seed, PLAIN)

@@ -169,3 +169,14 @@ def test_project_that_was_saved_without_modes_keeps_its_plain_build(machine):
 def test_malformed_mode_is_rejected(mode):
     with pytest.raises(ValueError, match="build mode"):
         BuildMode.from_json(mode)
+
+
+def test_local_mark_is_never_forgotten_to_make_room_for_removals(tmp_path):
+    home = RegistryHome(tmp_path)
+    projects = home.restart(max_removed=1)
+    projects.add(home.path("local"), PLAIN, NEEDS, is_local=True)
+    for name in ("first", "second"):
+        projects.use(home.path(name), PLAIN, NEEDS)
+        projects.remove(home.path(name))
+    projects.add(home.path("local"), PLAIN, NEEDS, is_local=False)
+    assert [project.is_local for project in home.restart().all()] == [True]

@@ -43,14 +43,14 @@ async def wait_private_copy(node):
     await wait_until(lambda: (kept := store.copied_manifests.read(LIB)) and kept.manifest.zip_h1)
 
 
-def catalogs_of(node):
+def catalogs_of(node, swarm=TEAM):
     """Return the node's catalogs of the team, or None until its background task has loaded them."""
-    team = node.node.commands.projects.team._exchange.teams.get(TEAM.name)
+    team = node.node.commands.projects.team._exchange.teams.get(swarm.name)
     return team and team.catalogs
 
 
-def announced(node):
-    catalogs = catalogs_of(node)
+def announced(node, swarm=TEAM):
+    catalogs = catalogs_of(node, swarm)
     return {need.name for item in catalogs.sets.values() for need in item.needs} if catalogs else set()
 
 

@@ -347,3 +347,25 @@ async def test_after_damage_only_the_repositories_that_were_added_again_are_anno
     await laptop.build(hidden)
     assert (await laptop.settled())["red"] == {1, 2}
     assert laptop.projects.unconfirmed() == [str(hidden)]
+
+
+def damage_list(laptop):
+    (laptop.home / "projects.json").write_text("{")
+    laptop.restart()
+
+
+async def test_after_damage_a_project_outside_a_repository_is_hidden(laptop):
+    laptop.mark(hidden := laptop.write("app"), "local")
+    damage_list(laptop)
+    await laptop.build(hidden)
+    assert await laptop.settled() == NOTHING
+
+
+async def test_after_damage_an_added_workspace_is_hidden_once_it_uses_another_repository(laptop):
+    laptop.write("open")
+    laptop.mark(commit(laptop.write("app")), "local")
+    damage_list(laptop)
+    laptop.mark(work := write_files(laptop.home / "work", {"go.work": "use ../open\n"}), "add")
+    assert (await laptop.settled())["red"] == {1}
+    await laptop.build(write_files(work, {"go.work": "use ../open\nuse ../app\n"}))
+    assert (await laptop.settled())["red"] <= {1}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import tempfile
 import threading
 from dataclasses import replace
 from functools import partial
@@ -32,7 +33,9 @@ async def test_build_with_a_warm_module_cache_adds_its_project_if_it_uses_the_no
     )
     tool.chmod(0o755)
     shared = {"GOMODCACHE": str(world.directory / "cache"), "GOPRIVATE": "corp.example"}
-    async with world.node(replicate="own", environ={"PATH": os.environ["PATH"]}) as node:
+    # `go` may be a launcher. After its exec, the node notices the build only by its work directory.
+    environ = {"PATH": os.environ["PATH"], "TMPDIR": tempfile.gettempdir()}
+    async with world.node(replicate="own", environ=environ) as node:
 
         async def build(directory, **env):
             await go(node, directory, f"build -toolexec={tool} .", **shared, **env)
@@ -46,6 +49,7 @@ async def test_build_with_a_warm_module_cache_adds_its_project_if_it_uses_the_no
             finally:
                 done.touch()
         assert (known.directory, str(known.settings.private[0].no_proxy)) == (str(mine), "corp.example")
+        assert (await node.status())["private"]["shells"] == ["corp.example"]
         assert (await node.status())["commands"] == []
         assert [entry["directory"] for entry in (await node.control("GET", "projects"))["projects"]] == [str(mine)]
 

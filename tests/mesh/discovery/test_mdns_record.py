@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -14,12 +15,14 @@ from p2pmods.mesh.discovery.mdns import (
     MAX_ADDRESSES,
     MAX_TXT_SIZE,
     SERVICE,
+    MdnsSession,
     instance_name,
     make_hint,
     matches_swarm,
     parse_instance_name,
     txt_record,
 )
+from p2pmods.mesh.limits import DiscoveryLimits
 from p2pmods.protocol.identity.swarm import PUBLIC, Swarm
 from tests.mesh.samples import ANN, BOB, interface
 
@@ -124,3 +127,11 @@ def test_invalid_port_is_rejected(port: int) -> None:
 def test_addresses_are_unique_and_limited() -> None:
     assert accepted_hosts("10.0.0.1", "10.0.0.1") == ["10.0.0.1"]
     assert len(accepted_hosts(*(f"10.0.0.{n}" for n in range(100)))) == MAX_ADDRESSES
+
+
+def test_announcement_has_only_the_node_id_the_addresses_and_the_swarms_tag() -> None:
+    session = MdnsSession(ANN, PUBLIC.discovery_tag, LAN, Mock(), DiscoveryLimits())  # It is never run.
+    with session._runner:
+        info = session._info()
+    assert (info.name, info.server) == (instance_name(ANN), instance_name(ANN))
+    assert info.text == ServiceInfo(SERVICE, info.name, properties=txt_record(PUBLIC.discovery_tag)).text

@@ -145,6 +145,9 @@ async def test_environment_is_never_shown_and_is_dropped_when_the_process_exits(
         await wait_until(lambda: not environments_in_memory("s3cret"))
         assert [command["running"] for command in await commands(node)] == [False]
         assert "s3cret" not in json.dumps(await node.status())
+    saved = {path.name: path.read_bytes() for path in node.node.config.data.rglob("*") if path.is_file()}
+    assert "projects.json" in saved
+    assert [name for name, content in saved.items() if b"s3cret" in content] == []
 
 
 async def test_go_sum_is_used_even_if_the_environment_is_unreadable(world, monkeypatch):

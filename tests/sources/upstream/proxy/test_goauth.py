@@ -167,6 +167,21 @@ async def test_after_a_401_each_command_uses_its_own_credentials(user: User, sec
     client.close()
 
 
+@pytest.mark.parametrize("status", [401, 403, 404])
+async def test_a_commands_credentials_go_only_to_a_proxy_that_has_rejected_the_nodes(
+    user: User, secure: FakeUpstream, status: int
+) -> None:
+    (user.home / "own").write_text(f"machine 127.0.0.1:{secure.port} login me password s3cret\n")
+    client_env = ClientEnvironment({**user.environ, "NETRC": str(user.home / "own")}, Patterns())
+    client_env.hosts_needing_login.add("127.0.0.1:9")
+    secure.fault("/", faults.status(status))
+    client = user.client()
+    with client_waits(client_env=client_env), pytest.raises((Refused, NotFound)):
+        await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
+    assert sent(secure) == ([None, AUTH] if status == 401 else [None])
+    client.close()
+
+
 @pytest.mark.parametrize("goauth", ["netrc", "login"])
 async def test_private_modules_use_the_credentials_of_the_client_environment(
     user: User, secure: FakeUpstream, goauth: str
