@@ -241,7 +241,9 @@ async def test_mark_of_an_earlier_release_covers_the_repository(laptop, how, whe
 
 async def test_nested_module_that_was_marked_before_git_init_covers_the_repository(laptop):
     laptop.mark(laptop.write("app/tools"), "local")
-    await laptop.build(worktree(commit(laptop.write("app")), "fix"))
+    fix = worktree(commit(laptop.write("app")), "fix")
+    assert laptop.projects.exclusions.covers(locate(fix)), "even before a command has used the repository"
+    await laptop.build(fix)
     assert await laptop.settled() == NOTHING
 
 
@@ -284,9 +286,15 @@ async def test_local_workspace_covers_the_repositories_below_it_but_not_the_othe
     assert (await laptop.settled())["red"] == {1, 2}
 
 
-async def test_commits_of_a_local_repository_are_not_announced_when_a_workspace_drops_it(laptop):
+@pytest.mark.parametrize("is_clone", [False, True])
+async def test_commits_of_a_local_repository_are_not_announced_when_a_workspace_drops_it(laptop, is_clone):
     laptop.write("open")
-    laptop.mark(commit(laptop.write("app")), "local")
+    commit(laptop.write("remote" if is_clone else "app"))
+    if is_clone:
+        git(laptop.home, "clone", "-q", "remote", "app")
+        commit(laptop.write("remote"))
+        git(laptop.home / "app", "fetch", "-q")
+    laptop.mark(laptop.home / "app", "local")
     await laptop.build(work := write_files(laptop.home / "work", {"go.work": "use ../open\nuse ../app\n"}))
     assert await laptop.settled() == NOTHING
     write_files(work, {"go.work": "use ../open\n"})
