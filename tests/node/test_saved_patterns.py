@@ -45,13 +45,25 @@ async def test_pattern_survives_a_restart(world, environ, teach):
     assert not world.request_count("secret")
 
 
-async def test_lookup_by_a_remote_client_does_not_lift_a_saved_pattern(world, environ):
+@pytest.mark.parametrize("pattern", ["secret.invalid", "*"])
+async def test_lookup_by_a_remote_client_does_not_lift_a_saved_pattern(world, environ, pattern):
+    world.publish(SECRET)
+    async with world.node(environ=environ) as node:
+        await node.control("POST", "sessions", {"private": [dict.fromkeys(LISTS, pattern)]})
+    token = bearer(create(world, "laptop", "private"))
+    async with world.node(environ=environ, api_token=API_TOKEN) as node:
+        assert (await node.get(f"/sumdb/{world.log.name}/lookup/{SECRET}", **token)).status_code == 403
+        await node.file(SECRET, "mod", **token)
+    assert not world.request_count("secret")
+
+
+async def test_lookup_by_an_uninspected_client_is_forwarded_but_lifts_no_pattern(world, environ):
+    """`go` alone would send that lookup too."""
     world.publish(SECRET)
     async with world.node(environ=environ) as node:
         await open_session(world, node)
-    token = bearer(create(world, "laptop", "private"))
-    async with world.node(environ=environ, api_token=API_TOKEN) as node:
-        assert (await node.get(f"/sumdb/{world.log.name}/lookup/{world.publish()}", **token)).status_code == 200
-        await node.get(f"/sumdb/{world.log.name}/lookup/{SECRET}", **token)
-        await node.file(SECRET, "mod", **token)
-    assert not world.request_count("secret")
+    sumdb = f"{world.log.verifier_key} {world.upstream.url}/sumdb/{world.log.name}"
+    async with world.node(environ=environ, sumdb=sumdb) as node:
+        assert (await node.get(f"/sumdb/{world.log.name}/lookup/{SECRET}")).status_code == 200
+        await node.file(SECRET, "mod")
+    assert world.request_count("secret") == world.request_count(f"lookup/{SECRET}") == 1

@@ -104,7 +104,7 @@ class SumdbApi:
     async def _look_up(self, sumdb: SumdbClient, module: ModuleVersion, access: Access) -> bytes:
         privacy = self._privacy
         if not access.is_remote:
-            privacy.record_request(module.path)
+            privacy.record_request(module.path, has_known_patterns=access.private is not None)
         is_allowed = privacy.may_forward_remote_lookup if access.is_remote else privacy.may_forward_lookup
         with privacy.serving(module.path, access.private):
             if not is_allowed(module.path):
