@@ -175,7 +175,7 @@ class VersionControl:
                     with ExitStack() as stack:
                         newer = await self._newer_go(error, client_env, stack)
                         await self._run(checkout, client_env, arguments, newer)
-            name = VCS_WITH_LOGIN if client_env is not None and not client_env.applies_to(path) else SOURCE
+            name = VCS_WITH_LOGIN if self._has_login_outside_goprivate(path, client_env) else SOURCE
             source = Source(SourceKind.VCS, name, time.time(), is_unconfirmed=checkout.is_unconfirmed)
             return _open_download(file, ResourceKind[key.kind.name]), source
 
@@ -600,6 +600,11 @@ class VersionControl:
             except UpstreamFailed:
                 checkout.is_tainted = True  # the next request would find the refused content there
                 raise
+
+    def _has_login_outside_goprivate(self, path: str, client_env: ClientEnvironment | None) -> bool:
+        if client_env is None:
+            return self._may_use_credentials and not self._host_guard.is_exempt(path)
+        return not client_env.applies_to(path)
 
     async def _explain_failure(
         self, result: Completed, checkout: Checkout, client_env: ClientEnvironment | None

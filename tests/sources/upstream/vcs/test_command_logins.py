@@ -9,12 +9,14 @@ from contextlib import nullcontext, suppress
 from functools import partial
 from subprocess import CalledProcessError
 from typing import TYPE_CHECKING
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 import trustme
 
 from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.sources.upstream.vcs.errors import InternalHostGuard
 from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults as faults
 from tests.polling import wait_until
@@ -43,9 +45,9 @@ async def test_the_variables_of_a_toolchain_switch_are_not_passed_on(host: Meter
         assert await make_vcs(host).versions(LIB) == b"v1.0.0\n"
 
 
-@pytest.mark.parametrize("is_recorded", [False, True])
+@pytest.mark.parametrize(("login", "is_recorded"), [("command", False), ("command", True), ("node", False)])
 async def test_a_module_outside_goprivate_is_shared_only_if_the_database_records_it(
-    host: MeteredHost, world: World, is_recorded: bool
+    host: MeteredHost, world: World, monkeypatch: pytest.MonkeyPatch, login: str, is_recorded: bool
 ) -> None:
     ada = host.machine("ada")
     await go(ada, "get", str(V1))
@@ -54,6 +56,9 @@ async def test_a_module_outside_goprivate_is_shared_only_if_the_database_records
     if is_recorded:
         world.log.add(V1, hashes["Sum"], hashes["GoModSum"])
     settings = {"upstream": f"{world.upstream.url},direct", "module_cache": ada["GOMODCACHE"]}
+    if login == "node":
+        settings |= {"vcs_credentials": True, "environ": {**ada, "GOPRIVATE": ""}}
+        monkeypatch.setattr(InternalHostGuard, "_check_host", AsyncMock())  # It would resolve the host's name.
     async with world.node("first", **world.meshed(), **settings) as first:
         await go({**ada, "GOPRIVATE": "", "GOPROXY": str(first.http.base_url)}, "mod", "download")
         async with world.node("second", **world.meshed(first)) as second:
