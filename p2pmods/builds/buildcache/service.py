@@ -132,6 +132,7 @@ class BuildCache:
         if not mesh.policy.is_public:
             self._server.serve(mesh)
             mesh.links.on(AttestationConflict, self._on_conflict_report)
+            self.request_cleanup()  # A team gets a new mesh after each removal.
 
     async def follow(self, build: Build, activity: BuildProcess) -> None:
         """Download packages for a running `go` command until it exits, then index what it compiled."""
@@ -232,15 +233,21 @@ class BuildCache:
             await self._cleanup_due.wait()
 
     async def _evict(self) -> set[GoCache]:
-        """Apply the size limit, alarms, refusals and `build-cache off`. Return the caches that are busy."""
+        """Apply the size limit, alarms, removals, refusals and `build-cache off`. Return the caches that are busy."""
         evict = partial(
             self._index.evict,
             self.limits.max_downloaded_bytes if self.is_on() else 0,
             self.caches_in_use,
-            distrusted=set(self._conflicts.distrusted),
+            distrusted=self._conflicts.distrusted | self._removed(),
             is_refused=self._is_refused,
         )
         return (await trio.to_thread.run_sync(evict)).busy
+
+    def _removed(self) -> frozenset[str]:
+        """Return the machines that a team has removed, except those that are online as members of another one."""
+        teams = [mesh for mesh in self._meshes() if not mesh.policy.is_public]
+        members = {node for mesh in teams for node in filter(mesh.policy.access.may_sign, mesh.connected())}
+        return self._signers.removed("") - members
 
     def _count_download(self, node: str) -> None:
         self._downloaded.add(node, 0, files=1)
