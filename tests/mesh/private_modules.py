@@ -9,12 +9,14 @@ from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
 from tests.mesh.private_swarms import join, wait_members
 from tests.polling import wait_until
+from tests.store.module_caches import fill_module_cache
 
 if TYPE_CHECKING:
     from tests.world import Client, Cluster
 
 LIB = ModuleVersion("corp.example/lib", "v1.2.0")
 TEAM = PrivateSwarm("team", b"\x0e" * 32, patterns=Patterns("corp.example"))
+INFO = b'{"Version":"v1.2.0","Time":"2024-01-02T03:04:05Z","Origin":{"VCS":"git","Ref":"refs/tags/v1.2.0"}}'
 
 
 async def start(room: Cluster, name: str, *others: Client, **settings: Any) -> Client:
@@ -39,3 +41,11 @@ async def start_behind(cluster, name, director, **settings):
     client = await start(cluster, name, director, **settings)
     await wait_until(lambda: director.node_id in team_mesh(client).lookups.other_directors)
     return client
+
+
+async def start_author(world, cluster, name, *others):
+    """Start a teammate whose `go` has fetched its own variant of LIB from Git."""
+    world.publish(LIB, f"package lib // {name}\n".encode(), recorded=False)
+    cache = fill_module_cache(world, world.directory / f"cache-{name}", LIB)
+    next(cache.rglob("*.info")).write_bytes(INFO)
+    return await start(cluster, name, *others, module_cache=str(cache), offline=True)

@@ -5,23 +5,17 @@ from __future__ import annotations
 import pytest
 
 from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.mesh.directory import neighbor_queries
 from p2pmods.protocol.transfer.messages import GetUnsigned, GetVersions, UnsignedReply
-from tests.mesh.private_modules import LIB, fetch_statuses, start, team_mesh
+from p2pmods.store.trust.manifest import open_manifest
+from tests.mesh.conflict_reports import signed
+from tests.mesh.private_modules import INFO, LIB, fetch_statuses, start, start_author, team_mesh
+from tests.polling import TIMEOUT
 from tests.sessions import command, go_sum
 from tests.store.module_caches import fill_module_cache
 from tests.world import zip_h1
 
 pytestmark = pytest.mark.slow
-
-INFO = b'{"Version":"v1.2.0","Time":"2024-01-02T03:04:05Z","Origin":{"VCS":"git","Ref":"refs/tags/v1.2.0"}}'
-
-
-async def start_author(world, cluster, name, *others):
-    """Start a teammate whose `go` has fetched its own variant of LIB from Git."""
-    world.publish(LIB, f"package lib // {name}\n".encode(), recorded=False)
-    cache = fill_module_cache(world, world.directory / f"cache-{name}", LIB)
-    next(cache.rglob("*.info")).write_bytes(INFO)
-    return await start(cluster, name, *others, module_cache=str(cache), offline=True)
 
 
 async def test_copy_outlasts_its_author_without_a_signature(world, cluster):
@@ -72,6 +66,45 @@ async def test_go_sum_decides_if_copies_cannot(world, cluster, obstacle):
     assert "go.sum" in response.text
     get = await command(bob, go_sum(world, LIB))
     assert (await get(LIB, "zip")).content == world.zips[LIB]
+
+
+async def test_own_copy_counts_among_those_that_must_agree(world, cluster, monkeypatch):
+    monkeypatch.setattr(neighbor_queries, "EXTRA_MANIFESTS_TIMEOUT", TIMEOUT)
+    ann = await start_author(world, cluster, "ann")
+    bob = await start(cluster, "bob", ann, offline=True)
+    assert (await bob.file(LIB, "zip")).status_code == 200
+    await cluster.stop(ann)
+    await start_author(world, cluster, "cid", bob)
+    response = await bob.file(LIB, "zip")
+    assert (response.status_code, "differ" in response.text) == (403, True)
+
+
+@pytest.mark.parametrize(
+    ("holder", "files"), [("ann", "manifests"), ("bob", "manifests"), ("bob", "copied_manifests")]
+)
+async def test_file_that_a_manifest_lists_is_never_an_unsigned_copy(world, cluster, holder, files):
+    """Otherwise the files of a removed signer would return as unsigned copies."""
+    ann = await start_author(world, cluster, "ann")
+    bob = await start(cluster, "bob", ann, offline=True)
+    unsigned, key = bob.node.fetcher._peers.private_modules._unsigned, FileKey(LIB, FileKind.ZIP)
+    assert await unsigned.agreed_hash(team_mesh(bob), key)
+    getattr({"ann": ann, "bob": bob}[holder].node.store, files).save(open_manifest(signed(LIB, 1), LIB))
+    assert await unsigned.agreed_hash(team_mesh(bob), key) is None
+
+
+async def test_file_that_go_got_from_a_proxy_is_no_unsigned_copy(world, cluster):
+    world.publish(LIB, recorded=False)
+    cache = fill_module_cache(world, world.directory / "cache", LIB)  # Its `.info` has no Origin.
+    ann = await start(cluster, "ann", module_cache=str(cache), offline=True)
+    bob = await start(cluster, "bob", ann, offline=True)
+    assert (await bob.file(LIB, "zip")).status_code != 200
+
+
+async def test_info_of_an_unlisted_member_is_not_used(world, cluster):
+    ann = await start_author(world, cluster, "ann")
+    bob = await start(cluster, "bob", ann, offline=True, signers=[ann.node_id[::-1]])
+    response = await (await command(bob, go_sum(world, LIB)))(LIB, "info")
+    assert (response.status_code, "Origin" in response.json()) == (200, False)
 
 
 async def test_replicated_copy_has_the_real_info(world, cluster):

@@ -98,6 +98,9 @@ async def test_downloaded_packages_are_neither_signed_nor_forwarded(team, ann):
     disable(ann.client.node.config.data)
     cid = await team.machine("cid")
     assert (await cid.get_build())["taken"] == 0
+    compiled = bob.compiled(LOW.path)
+    with pytest.raises(PeerRefused):
+        await cid.client.node.mesh.links.ask(bob.id, GetCompiled(compiled.action, compiled.output), 30)
 
 
 async def test_downloaded_package_counts_as_local_once_recompiled(team, ann):
@@ -147,6 +150,19 @@ async def test_cleaning_or_disabling_during_a_download_leaves_nothing_behind(tea
     monkeypatch.setattr(BuildCacheClient, "download", download_after_cleanup)
     await bob.get_build()
     assert await bob.build() == SHARED
+
+
+async def test_disabling_during_a_running_build_stops_its_downloads(team, ann, monkeypatch):
+    bob, put, results = await team.machine("bob"), gocache.GoCache.put, []
+
+    def put_after_disabling(*arguments, **options):
+        disable(bob.client.node.config.data)
+        results.append(put(*arguments, **options))
+        return results[-1]
+
+    monkeypatch.setattr(gocache.GoCache, "put", put_after_disabling)
+    await bob.build_while_watched(lambda: results, is_killed=True)
+    assert not any(results)
 
 
 def replace_by_directory(machine, module):

@@ -61,10 +61,20 @@ async def test_teammates_are_trusted_again_once_the_alarm_is_cleared(team, eve):
 
 async def test_nothing_is_downloaded_from_two_teammates_that_conflict(team, eve):
     ann = await team.machine("ann")
-    await ann.compile_and_offer()
+    await ann.offer_compiled_project()  # Ann does not compare her packages with Eve's, so Bob must notice.
     bob = await team.machine("bob")
+    assert await ann.alarms() == []
     assert (await bob.get_build())["taken"] == 0
     await wait_for_go(bob.alarms)
+
+
+async def test_own_result_is_compared_with_an_earlier_download(team, eve):
+    bob = await team.machine("bob")
+    await bob.get_build()
+    await team.cluster.stop(eve.client)
+    await bob.build("-a")
+    await bob.get_build()
+    assert len(await bob.alarms()) == 1
 
 
 async def test_need_2_downloads_only_packages_with_two_matching_attestations(team, ann):

@@ -1,26 +1,36 @@
-"""A CI job cannot vouch for a private module, and a removed machine loses its links."""
+"""A CI job has no member's rights, an invite expires, and a removed machine loses its links."""
 
 from __future__ import annotations
+
+import time
+from types import SimpleNamespace
 
 import pytest
 import trio
 
-from p2pmods.base.errors import PeerError, UserError
+from p2pmods.base.errors import PeerError, PeerRefused, UserError
+from p2pmods.config.joined_swarms import parse_invite
 from p2pmods.go.gomod.module import ModuleVersion
-from p2pmods.protocol.transfer.messages import GetVersions
+from p2pmods.mesh.messages import GetRoute
+from p2pmods.mesh.team import document_sync
+from p2pmods.protocol.replication.messages import GetCatalog
+from p2pmods.protocol.transfer.messages import GetVersions, UnsignedReply
+from p2pmods.protocol.wire.codec import evolve
+from tests.builds.projects.samples import add_project, make_quick
 from tests.mesh.conflict_reports import report_conflicts, wait_alarms
 from tests.mesh.private_modules import LIB, fetch_statuses
 from tests.mesh.private_swarms import wait_members
-from tests.mesh.team.administration import create, invite, membership, remove, start, sync
+from tests.mesh.team.administration import create, invite, join, membership, remove, start, sync
 from tests.mesh.team.rotation import team_mesh
 from tests.polling import TIMEOUT, wait_until
 from tests.sessions import command, go_sum
 from tests.store.module_caches import fill_module_cache
-from tests.world import WIDGET
+from tests.world import WIDGET, zip_h1
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_contact_wait", "wait_for_slow_members")]
 
 PRIVATE = {"no_proxy": "", "no_sumdb": "corp.example"}
+NO_COPIES = UnsignedReply((), (), b"")
 
 
 def cache_from_git(world):
@@ -45,6 +55,81 @@ async def test_private_module_of_a_ci_job_needs_a_go_sum_hash(world, cluster, co
     assert (await get(LIB, "zip")).content == world.zips[LIB]
     await ann.node.commands.wait_written()
     assert (await ann.file(LIB, "zip")).status_code != 200, "the copy is only for commands that have its hash"
+    assert not (await team_mesh(ann).context.peer_files.describe_unsigned(LIB) or NO_COPIES).zip_hashes
+
+
+@pytest.mark.parametrize(("holder", "relay"), [("job", "bob"), ("bob", "job"), ("bob", "bob")])
+async def test_unsigned_hash_counts_only_if_members_have_reported_and_relayed_it(
+    world, cluster, monkeypatch, holder, relay
+):
+    world.publish(LIB, recorded=False)
+    ann, bob, _ = await create(cluster, "bob", patterns="corp.example", **PRIVATE)
+    ids, manifests, replies = {"bob": bob.node_id, "job": "j" * 52}, team_mesh(ann).manifests, []
+
+    async def survey(_request, on_answer):
+        on_answer(ids[holder], ids[relay], UnsignedReply((), (zip_h1(LIB, world.zips[LIB]),), b""))
+        await trio.lowlevel.checkpoint()
+
+    monkeypatch.setattr(manifests, "_ask", survey)
+    await manifests.ask_unsigned(LIB, lambda _node, reply: replies.append(reply))
+    assert bool(replies) == (holder == relay)
+
+
+async def test_ci_job_and_members_do_not_tell_each_other_their_routes(cluster):
+    ann, _ = await create(cluster)
+    job = await start(cluster, "job", swarm=await invite(ann, label="ci"))
+    await wait_members(job)
+    with pytest.raises(PeerRefused):
+        await job.node.mesh.links.ask(ann.node_id, GetRoute(), TIMEOUT)
+    assert list(await team_mesh(ann).teammates.ask_routes([job.node_id])) == [ann.node_id]
+
+
+async def test_projects_of_a_ci_job_are_neither_announced_nor_read(world, cluster):
+    make_quick(world)
+    world.publish()
+    ann, _ = await create(cluster, replicate="team")
+    job = await start(cluster, "job", swarm=await invite(ann, label="ci"), replicate="team")
+    await wait_members(job)
+    await add_project(world, job, WIDGET)
+    replicator, mesh = job.node.commands.projects.team, job.node.mesh
+    await wait_until(lambda: replicator.plan.announced.get("office"))
+    catalogs = replicator._exchange.teams["office"].catalogs
+    assert job.node_id not in catalogs.members
+
+    requested, respond = [], mesh.links.handler_for(GetCatalog)
+
+    async def record(call):
+        requested.append(call.message.node)
+        await respond(call)
+
+    mesh.links._handlers[GetCatalog] = record
+    catalogs.expire = lambda *_, **__: None
+    catalogs.announce(job.node.key.private, "", "", replicator.plan.announced["office"], (), now=time.time())
+    position, exchange = catalogs.cursor.position, ann.node.commands.projects.team._exchange
+
+    def has_read_the_log():
+        neighbor = exchange.teams and exchange.teams["office"].neighbors.get(job.node_id)
+        return neighbor and neighbor.cursor and neighbor.cursor.position >= position
+
+    await wait_until(has_read_the_log)
+    assert job.node_id not in requested
+
+
+async def test_members_clock_decides_whether_an_invite_has_expired(cluster, monkeypatch):
+    ann, text = await create(cluster)
+    ticket, eve = parse_invite(text).ticket, await start(cluster, "eve")
+    request = document_sync.DocumentSync._request
+
+    async def backdate(self, links, node, message):
+        return await request(self, links, node, evolve(message, clock=ticket.issued))
+
+    monkeypatch.setattr(document_sync.DocumentSync, "_request", backdate)
+    monkeypatch.setattr(document_sync, "time", SimpleNamespace(time=lambda: ticket.issued + 3600))
+    await join(eve, text)
+    await wait_until(lambda: sync(eve).refusals or sync(eve).is_current)
+    assert sync(ann).document.current.members == {ann.node_id}
+    assert "expired" in (await membership(eve))["refusal"]
+    assert sync(eve).document.secret is None
 
 
 async def test_removed_machine_cannot_use_its_open_links_even_to_a_member_with_the_old_secret(cluster, monkeypatch):

@@ -154,6 +154,15 @@ def test_ci_ticket_survives_removals_until_it_is_revoked_and_admits_nobody():
     assert "removed the CI value ci" in str(refusal(union(revoked, document), ci))
 
 
+def test_holder_of_a_ticket_cannot_admit_itself():
+    """Only the member that signs an admission checks whether the ticket has expired."""
+    document, ticket = office(BOB)
+    document = edit(document, MALLORY).admit(claim_for(ticket, IDS[MALLORY]))
+    assert IDS[MALLORY] not in document.members
+    assert not document.may_sign(IDS[MALLORY])
+    assert not document.may_link(IDS[MALLORY], secret(0))
+
+
 def test_claim_is_useless_to_another_node():
     document, ticket = office()
     claim = claim_for(ticket, IDS[BOB])

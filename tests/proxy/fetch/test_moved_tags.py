@@ -6,14 +6,20 @@ import json
 from typing import TYPE_CHECKING, Any
 
 import pytest
+import trio
 
-from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.gomod.module import FileKind, ModuleVersion
 from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.proxy.fetch.moved_tags import MovedTagCheck
-from p2pmods.sources.upstream.vcs.tag_hashes import format_reuse, parse_downloads
+from p2pmods.sources.upstream.vcs.client import VersionControl
+from p2pmods.sources.upstream.vcs.tag_hashes import TagHashes, format_reuse, parse_downloads
 from simulations.virtual.git_repos import git
+from tests.mesh import private_modules
 from tests.polling import wait_until
+from tests.sessions import command, go_sum
 from tests.sources.upstream.vcs.metered_host import LIB, MeteredHost, go
+from tests.store.module_caches import fill_module_cache
+from tests.world import open_cluster
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -28,6 +34,10 @@ pytestmark = [
 ]
 
 V1 = ModuleVersion(f"{LIB}/api", "v1.0.0")
+HASH_TAGS = VersionControl.hash_tags  # without the restriction of the `_check_tags_locally` fixture
+OTHER_HASH = f"h1:{'A' * 43}="
+# The checks for clients that are not `go` commands pause for `tag_check_interval`.
+NO_PAUSE = pytest.mark.limits(search=SearchLimits(tag_check_delay=0.02, tag_check_interval=0.02))
 
 
 class Laptop:
@@ -39,8 +49,11 @@ class Laptop:
         """Download V1 through the node, wait for the check, and return the hash."""
         environ = self.host.machine(home, GOPROXY=str(node.http.base_url), GONOPROXY="none")
         output = await go(environ, "mod", "download", "-json", str(V1))
-        await wait_until(lambda: not any(check._queues for check in self.checks), timeout=60)
+        await self.wait_checked()
         return str(json.loads(output)["Sum"])
+
+    async def wait_checked(self) -> None:
+        await wait_until(lambda: not any(check._queues for check in self.checks), timeout=60)
 
     def move_tag(self, file: str) -> None:
         self.host.commit(LIB, {file: "new"})
@@ -108,6 +121,74 @@ async def test_a_command_with_a_go_sum_hash_does_not_contact_the_host(world: Wor
         laptop.host.take_sent()
         await laptop.download(node, "pinned")
         assert laptop.host.take_sent() == b""
+
+
+@NO_PAUSE
+async def test_a_client_that_is_no_go_command_is_checked_with_the_nodes_own_login(
+    world: World, laptop: Laptop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(VersionControl, "hash_tags", HASH_TAGS)
+    async with world.node(private=LIB, vcs_credentials=True, environ=laptop.host.machine("home")) as node:
+        first = (await node.file(V1, "zip")).content
+        await node.node.commands.wait_written()
+        laptop.move_tag("api/file")
+        assert (await node.file(V1, "zip")).content == first
+        await laptop.wait_checked()
+        assert await alarms(node) == [f"signed:{V1}"]
+
+
+@pytest.fixture
+def tags(monkeypatch: pytest.MonkeyPatch) -> dict[ModuleVersion, TagHashes]:
+    """What the check finds in version control. It runs no `go` command."""
+    found: dict[ModuleVersion, TagHashes] = {}
+
+    async def hash_tags(_vcs: VersionControl, origins: Any, _client_env: Any) -> Any:
+        await trio.lowlevel.checkpoint()
+        return {module: found[module] for module in origins if module in found}
+
+    monkeypatch.setattr(VersionControl, "hash_tags", hash_tags)
+    return found
+
+
+def changed(world: World, module: ModuleVersion, kind: str) -> TagHashes:
+    zip_h1, mod_h1 = (line.split()[2] for line in go_sum(world, module).splitlines())
+    return TagHashes({FileKind.ZIP: zip_h1, FileKind.MOD: mod_h1, FileKind(kind): OTHER_HASH}, {})
+
+
+@NO_PAUSE
+@pytest.mark.parametrize(("kind", "has_other_hashes"), [("mod", False), ("zip", True)])
+async def test_every_response_with_a_teammates_file_starts_a_check(
+    world: World, laptop: Laptop, tags: dict[ModuleVersion, TagHashes], kind: str, has_other_hashes: bool
+) -> None:
+    module = world.publish(private_modules.LIB, recorded=False)
+    async with open_cluster(world) as cluster:
+        ann = await private_modules.start(cluster, "ann")
+        assert await private_modules.fetch_statuses(ann) == {200}
+        environ = laptop.host.machine("home")
+        bob = await private_modules.start(cluster, "bob", ann, no_proxy="corp.example", environ=environ)
+        get = await command(bob, go_sum(world, world.publish())) if has_other_hashes else bob.file
+        for _ in range(3):  # A response from the store might be kept in memory.
+            assert (await get(module, kind)).status_code == 200
+            await bob.node.commands.wait_written()
+        await laptop.wait_checked()
+        assert await alarms(bob) == []
+        tags[module] = changed(world, module, kind)
+        assert (await get(module, kind)).status_code == 200
+        await laptop.wait_checked()
+        assert await alarms(bob) == [f"signed:{module}"]
+
+
+@NO_PAUSE
+async def test_a_private_path_that_goproxy_sends_to_version_control_is_checked(
+    world: World, laptop: Laptop, tags: dict[ModuleVersion, TagHashes]
+) -> None:
+    cache = fill_module_cache(world, world.directory / "cache", world.publish(V1, recorded=False))
+    tags[V1] = changed(world, V1, "zip")
+    settings = {"upstream": "direct", "no_proxy": "", "no_sumdb": LIB, "module_cache": str(cache)}
+    async with world.node(environ=laptop.host.machine("home"), **settings) as node:
+        assert (await node.file(V1, "zip")).status_code == 200
+        await laptop.wait_checked()
+        assert await alarms(node) == [f"signed:{V1}"]
 
 
 @pytest.mark.parametrize("origin", [{}, {"Hash": "0"}, {"Hash": "0", "Ref": "refs/tags/other"}, {"Ref": [1]}])
