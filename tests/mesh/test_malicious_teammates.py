@@ -70,8 +70,8 @@ async def test_other_content_than_the_requested_hash_is_never_stored(world, clus
         get = await command(bob, go_sum(world, LIB)) if evidence == "go.sum" else bob.file
         assert (await get(LIB, "zip")).status_code != 200
     await bob.node.commands.wait_written()
-    assert senders == [eve.node_id]
     assert (bob.node.store.rows_for(ZIP), bob.node.store.pinned.files_for(LIB)) == ([], [])
+    assert senders == [eve.node_id]
 
 
 @pytest.mark.limits(api=ApiLimits(write_behind_timeout=0))

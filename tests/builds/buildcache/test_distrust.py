@@ -15,6 +15,7 @@ from p2pmods.builds.buildcache.teammate_client import BuildCacheClient
 from p2pmods.config.build_cache_switch import enable
 from p2pmods.protocol.buildcache import STDLIB, AttestationConflict, CompiledPackage, sign_attestations
 from p2pmods.protocol.identity.key import node_id
+from tests.builds.buildcache.team import SHARED
 from tests.mesh.private_swarms import join
 from tests.mesh.team.rotation import team_mesh
 from tests.world import open_cluster, wait_until_connected
@@ -56,7 +57,7 @@ async def test_alarm_deletes_the_packages_of_either_builder_and_outlasts_a_resta
     bob = await team.machine("bob")
     assert (await bob.get_build())["taken"] == 3
     await report(bob.client.node.mesh, *[ann.client.node.key.private, EVE][::order])
-    assert not bob.cache_contains(b"honest")
+    assert not any(bob.cache.has_action(ann.compiled(package).action) for package in SHARED)
     await team.cluster.stop(bob.client)
     bob.client = await team.cluster.start("bob", ann.client)
     await wait_until_connected(ann.client, bob.client)

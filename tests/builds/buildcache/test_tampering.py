@@ -15,6 +15,7 @@ from p2pmods.builds.buildcache.server import BuildCacheServer
 from p2pmods.protocol.buildcache import AttestationConflict, pack_attestations, sign_attestations, unpack_attestations
 from p2pmods.protocol.wire.codec import decode
 from tests.builds.buildcache.team import HIGH, LOW, SHARED, wait_for_go
+from tests.polling import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.go]
 
@@ -42,7 +43,8 @@ async def test_first_machine_to_compile_a_forged_package_raises_the_alarm_everyw
         evidence = machine.client.node.config.data / "evidence" / alarm["evidence"]
         assert sorted(b"forged high" in path.read_bytes() for path in evidence.glob("*.a")) == [False, True]
         assert decode((evidence / "words").read_bytes()).is_valid()
-    assert not bob.cache_contains(b"forged high")
+    assert await bob.signers(HIGH.path) == []
+    await wait_for_go(lambda: not bob.cache_contains(b"forged high"))  # Any `go` on this machine can delay that.
     assert (await bob.get_build())["taken"] == 0
     assert await bob.build() == SHARED
 
@@ -65,9 +67,10 @@ async def test_nothing_is_downloaded_from_two_teammates_that_conflict(team, eve)
     bob = await team.machine("bob")
     assert await ann.alarms() == []
     assert (await bob.get_build())["taken"] == 0
-    await wait_for_go(bob.alarms)
+    await wait_until(bob.alarms)
 
 
+@pytest.mark.limits(build_cache=BuildCacheLimits(cleanup_delay=3600))  # A cleanup forgets a replaced download.
 async def test_own_result_is_compared_with_an_earlier_download(team, eve):
     bob = await team.machine("bob")
     await bob.get_build()

@@ -13,6 +13,7 @@ from p2pmods.config.joined_swarms import parse_invite
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.node.control.team_health import membership_problems
 from p2pmods.protocol.membership.messages import GetRoster
+from p2pmods.protocol.team.messages import REJECTED, GetEntries
 from tests.mesh.private_swarms import address, get_zip, wait_members
 from tests.mesh.team.administration import (
     CODE,
@@ -151,7 +152,12 @@ async def test_secret_without_a_membership_gets_no_request_answered(cluster):
         calls.append(call)
         await trio.lowlevel.checkpoint()
 
+    async def prolong_trial(call):
+        await wait_until(lambda: team_mesh(ann).links.senders_of([GetRoster], since=0))
+        await call.refuse(REJECTED, "it has no document")
+
     team_mesh(ann).links.on(GetRoster, record)
+    team_mesh(eve).links.on(GetEntries, prolong_trial)
     links, deadline = team_mesh(eve).links, trio.current_time() + TIMEOUT
     links.addresses = lambda _node: list(team_mesh(ann).local_addresses.team_endpoints)
     with pytest.raises(PeerError):

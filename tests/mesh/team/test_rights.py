@@ -128,8 +128,8 @@ async def test_members_clock_decides_whether_an_invite_has_expired(cluster, monk
     await join(eve, text)
     await wait_until(lambda: sync(eve).refusals or sync(eve).is_current)
     assert sync(ann).document.current.members == {ann.node_id}
-    assert "expired" in (await membership(eve))["refusal"]
     assert sync(eve).document.secret is None
+    assert "expired" in (await membership(eve))["refusal"]
 
 
 async def test_removed_machine_cannot_use_its_open_links_even_to_a_member_with_the_old_secret(cluster, monkeypatch):

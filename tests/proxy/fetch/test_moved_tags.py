@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
+from p2pmods.builds.sessions.go_sessions import GoSessions
 from p2pmods.go.gomod.module import FileKind, ModuleVersion
 from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.proxy.fetch.moved_tags import MovedTagCheck
@@ -135,6 +136,25 @@ async def test_a_client_that_is_no_go_command_is_checked_with_the_nodes_own_logi
         assert (await node.file(V1, "zip")).content == first
         await laptop.wait_checked()
         assert await alarms(node) == [f"signed:{V1}"]
+
+
+async def test_a_cached_info_file_waits_for_the_commands_credentials(world: World) -> None:
+    """Any other `.info` file is served before a slow identification of its client has ended."""
+    cache = fill_module_cache(world, world.directory / "cache", world.publish(V1, recorded=False))
+    async with world.node(private=LIB, module_cache=str(cache)) as node:
+        assert (await node.file(V1, "info")).status_code == 200
+        await node.node.commands.wait_written()
+        waits = []
+
+        async def identify(_sessions: GoSessions, _request: Any, access: Any, is_same_for_all: Any) -> Any:
+            waits.append(not is_same_for_all())
+            await trio.lowlevel.checkpoint()
+            return access
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(GoSessions, "identify", identify)
+            assert (await node.file(V1, "info")).status_code == 200
+        assert waits == [True]
 
 
 @pytest.fixture
