@@ -117,11 +117,14 @@ def _settings_for_sockets(flags: Mapping[str, object], inherited: Sequence[socke
     """Return the settings of a node that serves these sockets. Raises UserError if the settings forbid that."""
     addresses = [Address(*listener.getsockname()[:2]) for listener in inherited]
     config = load_settings({**flags, "listen": str(addresses[0])} if has_default_address(flags) else flags)
+    # The node decides from its settings, not from its sockets, whether clients need a token.
+    asks_for_tokens = config.api_token is not None or not config.listen.is_loopback
     for address in addresses:
-        if not address.is_loopback and not may_serve_remote(config):
+        if not address.is_loopback and not (asks_for_tokens and may_serve_remote(config)):
             raise UserError(
                 f"cannot serve {address}, on which the service manager listens: not a loopback address\n"
-                f"hint: run `{suggest('team setup')}` to apply the listen setting, or set allow_remote with a token"
+                f"hint: run `{suggest('team setup')}` to apply the listen setting, or set listen to that address "
+                "and allow_remote with a token"
             )
     others = [str(address) for address in addresses if address.port != config.listen.port]
     return replace(config, allowed_hosts=(*config.allowed_hosts, *others))

@@ -19,7 +19,7 @@ from contextlib import contextmanager
 from ipaddress import IPv4Interface
 from pathlib import Path
 from types import SimpleNamespace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import httpx
 import pytest
@@ -29,6 +29,7 @@ from p2pmods.base.errors import UserError
 from p2pmods.base.httpd import inherited
 from p2pmods.cli.client.settings_and_store import load_service_settings
 from p2pmods.cli.commands.lifecycle import node_process, service
+from p2pmods.cli.commands.lifecycle.up import _settings_for_sockets
 from p2pmods.cli.installer import listen_port
 from p2pmods.cli.installer.go.editor import read_env_file
 from p2pmods.cli.installer.service import lifecycle
@@ -258,6 +259,19 @@ def test_a_socket_that_is_open_to_the_lan_is_not_served_without_a_token(monkeypa
         monkeypatch.setattr(node_process, "RETRY_DELAY", 0)
         done = p2pmods_in_process("up", "--listen", "127.0.0.1:0", "--no-mesh", "--upstream", "off")
     assert (done.status, "not a loopback address" in done.err) == (1, True)
+
+
+@pytest.mark.parametrize("setting", [{"allow_anonymous": True}, {"tokens_file": "tokens.json"}], ids=str)
+def test_a_socket_that_is_open_to_the_lan_is_not_served_with_the_rights_of_loopback(
+    home: Path, setting: dict[str, object]
+) -> None:
+    """A node whose `listen` is on loopback gives every client its private modules, unless it has an `api_token`."""
+    sockets: list[Any] = [SimpleNamespace(getsockname=lambda: ("0.0.0.0", 3070))]
+    flags = {"data": str(home), "listen": "127.0.0.1:3070", "allow_remote": True, **setting}
+    with pytest.raises(UserError, match="not a loopback address"):
+        _settings_for_sockets(flags, sockets)
+    for cure in ({"listen": "0.0.0.0:3070"}, {"api_token": "for-the-lan"}):
+        assert _settings_for_sockets(flags | cure, sockets)
 
 
 def test_the_port_that_the_manager_holds_does_not_count_as_taken(home: Path, systemctl_log: Path) -> None:
