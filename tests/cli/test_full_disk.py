@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shutil
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import pytest
@@ -55,6 +57,18 @@ def test_node_json_in_a_world_writable_directory_is_ignored(data: Path) -> None:
     assert read_node_file(data) is None
     fs.fallback_directory(data).chmod(0o700)
     remove_node_file(data)
+
+
+def test_node_json_is_not_written_to_a_directory_that_others_can_access(data: Path) -> None:
+    fallback = fs.fallback_directory(data)
+    fallback.mkdir()
+    try:
+        fallback.chmod(0o777)
+        with suppress(OSError):
+            write_node_file(data, NODE_INFO)
+        assert list(fallback.iterdir()) == []
+    finally:
+        shutil.rmtree(fallback)
 
 
 def test_a_command_uses_a_node_whose_disk_is_full(data: Path) -> None:

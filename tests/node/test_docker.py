@@ -6,6 +6,7 @@ import json
 import os
 import socket
 import sys
+from functools import partial
 from ipaddress import IPv4Interface
 from urllib.parse import urlsplit
 
@@ -18,6 +19,7 @@ from p2pmods.config import docker, load_config
 from p2pmods.config.docker import Bridge, docker_build_hint
 from p2pmods.mesh.discovery import network_watch
 from p2pmods.node import docker_listener
+from p2pmods.node.run import run_node
 from tests.cli.runner import p2pmods_in_process
 from tests.node.api.tokens import API_TOKEN, CORP, SECRET, SERVER, bearer, create
 from tests.polling import wait_until
@@ -84,6 +86,34 @@ async def test_a_container_reaches_only_the_module_proxy_and_only_from_the_bridg
         async with container(url, "127.18.0.2") as http:
             with pytest.raises(httpx.TransportError):
                 await http.get(zip_of(WIDGET))
+
+
+@pytest.mark.parametrize("is_inherited", [False, True])
+async def test_a_connection_that_arrives_on_another_interface_is_closed(world, bridges, monkeypatch, is_inherited):
+    """The client has an address of the bridge's subnet, as a machine on the LAN may."""
+    world.publish()
+    bridges.append(Bridge(BRIDGE.address, BRIDGE.index + 1))
+    with socket.create_server((BRIDGE.host, 0)) as held:
+        held.setblocking(False)
+        monkeypatch.setattr("tests.world.run_node", partial(run_node, bridge_sockets=[held] * is_inherited))
+        async with world.node(docker=True) as node:
+            port = held.getsockname()[1] if is_inherited else urlsplit(node.node.url).port
+            async with container(f"http://{BRIDGE.host}:{port}") as http:
+                with pytest.raises(httpx.TransportError):
+                    await http.get(zip_of(WIDGET))
+
+
+async def test_a_container_gets_no_private_module_from_a_node_without_an_api_token(world):
+    world.publish(CORP, recorded=False)
+    async with (
+        world.node(docker=True, private="corp.example", no_proxy="none") as node,
+        container((await docker_report(node))["url"]) as http,
+    ):
+        session = (await node.control("POST", "sessions", {}))["token"]
+        assert (await node.get(zip_of(CORP))).status_code == 200
+        assert (await http.get(zip_of(CORP))).status_code == 401
+        assert (await http.get(zip_of(CORP), auth=("ada", "guess"))).status_code == 401
+        assert not (await http.get(f"/{session}{zip_of(CORP)}")).is_success
 
 
 async def test_the_node_follows_the_bridge_and_status_says_so(world, bridges):

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from p2pmods.config.secret_files import write_data_file
 from p2pmods.go.gomod.module import FileKind
 from tests.world import WIDGET, World
 
@@ -54,3 +55,9 @@ async def test_node_files_are_private_in_a_shared_directory(world: World, tmp_pa
             assert open_to_others(data) == {"holiday.jpg"}
         (data / "index.sqlite").chmod(0o644)  # the permissions that older versions used
         (data / "sumdb").chmod(0o755)
+
+
+def test_command_without_a_node_creates_only_private_files(tmp_path: Path, common_umask: None) -> None:
+    write_data_file(tmp_path / "data", "setup.json", {"token": "s3cret"})
+    assert stat.S_IMODE((tmp_path / "data").stat().st_mode) == 0o700
+    assert open_to_others(tmp_path / "data") <= {".gitignore"}

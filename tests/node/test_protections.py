@@ -10,17 +10,28 @@ from dataclasses import replace
 from urllib.parse import urlsplit
 
 import pytest
+import trio
 
+from p2pmods.base.concurrency.waiting_clients import Waiters, client_waits
 from p2pmods.base.errors import PeerRefused
+from p2pmods.go.gocmd.run_go import find_go
 from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.mesh import builders
+from p2pmods.mesh.discovery.mdns import Mdns
+from p2pmods.mesh.team import catch_up
 from p2pmods.protocol.replication.messages import GetCatalog
 from p2pmods.sources.sumdb_client.fork_detection import PeerHeadResult
 from p2pmods.sources.sumdb_client.limits import SumdbLimits
+from p2pmods.sources.upstream.errors import UpstreamFailed, UpstreamNotFound
+from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
+from p2pmods.sources.upstream.vcs import client as vcs_client
 from simulations import upstream_faults as faults
 from tests.builds.projects.samples import add_project
 from tests.mesh.link_traffic import record_link_traffic
+from tests.mesh.private_swarms import join
 from tests.mesh.public_swarm import replace_public_swarm
+from tests.mesh.team.rotation import rotate
 from tests.node.api.shares import cache
 from tests.polling import wait_until
 from tests.sources.upstream.vcs.metered_host import LIB, MeteredHost
@@ -73,18 +84,67 @@ async def test_version_with_two_recorded_hashes_is_refused_until_the_alarm_is_cl
         assert (await node.file(WIDGET, "zip")).status_code == 200
 
 
-async def test_mdns_stays_off_if_the_setting_says_so(world, monkeypatch):
-    responders = []
-    monkeypatch.setattr(builders, "Mdns", lambda *arguments, **_options: responders.append(arguments))
-    async with world.node(**world.meshed() | {"mdns": False}) as node:
-        assert responders == []
-        assert node.node.mesh is not None
+@pytest.mark.parametrize("is_on", [False, True])
+async def test_mdns_stays_off_if_the_setting_says_so(world, monkeypatch, is_on):
+    """After a rotation, a second responder looks for the members that still have the former secret."""
+    started, catching_up = [], []
+
+    async def run(mdns, _addresses):
+        started.append(mdns)
+        await trio.sleep_forever()
+
+    async def no_peers(*_arguments, **_options):
+        return []
+
+    monkeypatch.setattr(Mdns, "run", run)
+    monkeypatch.setattr(builders, "lookup_srv_peers", no_peers)
+    monkeypatch.setattr(catch_up, "Mdns", lambda *given: catching_up.append(Mdns(*given)) or catching_up[-1])
+    async with world.node(**world.meshed() | {"mdns": is_on}) as node:
+        await join(node)
+        await rotate(node)
+        await wait_until(lambda: catching_up)
+    assert (bool(started), catching_up[0] in started) == (is_on, is_on)
+
+
+@pytest.fixture
+def git_runs(monkeypatch):
+    """The runs of version control that have passed the guard. They fail before they contact any host."""
+    runs = []
+
+    async def record(work, *_rest):
+        runs.append(work)
+        raise UpstreamNotFound("version control", "no such repository")
+
+    monkeypatch.setattr(vcs_client, "unless_stalled", record)
+    return runs
 
 
 @pytest.mark.go
-async def test_public_path_cannot_lead_to_an_internal_git_host(world):
-    async with world.node(upstream="direct", sumdb="off", environ={"PATH": os.environ["PATH"]}) as node:
-        assert "internal" in (await node.get("/127.0.0.1/lib/@v/list")).text
+@pytest.mark.parametrize("endpoint", ["@v/list", "@latest", "@v/main.info", "@v/v1.0.0.mod", "@v/v1.0.0.zip"])
+async def test_public_path_cannot_lead_to_an_internal_git_host(world, git_runs, endpoint):
+    settings = {"upstream": "direct", "sumdb": "off", "private": "127.0.0.1/ours"}
+    async with world.node(**settings, environ={"PATH": os.environ["PATH"]}) as node:
+        response = await node.get(f"/127.0.0.1/lib/{endpoint}")
+        assert git_runs == []
+        assert "internal" in response.text
+        await node.get(f"/127.0.0.1/ours/{endpoint}")
+        assert git_runs
+
+
+@pytest.mark.go
+@pytest.mark.parametrize("client", ["go", "go with direct", "prefetch", "other program"])
+async def test_internal_git_host_is_contacted_only_in_place_of_a_commands_direct(world, git_runs, client):
+    environ = {"PATH": os.environ["PATH"]}
+    goproxy = "http://node.invalid" + ",direct" * (client == "go with direct")
+    program = None if client == "other program" else find_go(environ)
+    command = ClientEnvironment({**environ, "GOPROXY": goproxy}, Patterns(), program=program)
+    async with world.node(upstream="direct", sumdb="off", environ=environ) as node:
+        with client_waits(client_env=command):
+            if client == "prefetch":
+                Waiters().attach_current_task()
+            with pytest.raises(UpstreamFailed):
+                await node.node.upstream.fetch_list("127.0.0.1/lib")
+    assert bool(git_runs) == (client == "go")
 
 
 @pytest.mark.go

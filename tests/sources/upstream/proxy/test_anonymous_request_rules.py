@@ -1,4 +1,4 @@
-"""Requests on behalf of peers are made without the user's credentials or network access, or not at all."""
+"""Requests for peers and guests are made without the user's credentials or network access, or not at all."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ import trio
 import trio.testing
 import trustme
 
+from p2pmods.base.concurrency.request_context import GuestBudget, RequestContext, is_for_guest, using_context
+from p2pmods.base.concurrency.singleflight import Singleflight
 from p2pmods.base.errors import Refused, SourceError, Unavailable
 from p2pmods.sources.upstream.limits import ResourceKind
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
@@ -30,6 +32,7 @@ from tests.sources.upstream.world import MOD, QUICK, accept_any, upstream
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
+    from contextlib import AbstractContextManager
     from pathlib import Path
 
     from p2pmods.sources.upstream.goproxy_list import Upstream
@@ -262,6 +265,66 @@ async def test_name_that_only_a_web_proxy_resolves_is_treated_as_internal(fake: 
     assert await is_refused_for_peers(upstream("http://mirror.invalid", client))
     assert fake.log == []
     client.close()
+
+
+# The guests of `p2pmods share`
+
+
+def as_guest() -> AbstractContextManager[None]:
+    return using_context(RequestContext(guests=GuestBudget(math.inf, 100)))
+
+
+async def test_proxy_with_a_netrc_entry_is_not_used_for_guests(secure: FakeUpstream, environ: dict[str, str]) -> None:
+    client = client_with(environ, f"machine 127.0.0.1:{secure.port} login me password pw\n")
+    with as_guest(), pytest.raises(Refused):
+        await upstream(secure.url, client).fetch_file(MOD, BytesSink(), accept_any)
+    assert secure.log == []
+    client.close()
+
+
+async def test_redirect_to_an_internal_host_is_not_followed_for_guests(
+    fake: FakeUpstream, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    internal = FakeUpstream()
+
+    async def fake_is_internal(_connections: ConnectionPool, origin: RequestUrl) -> bool:
+        await trio.lowlevel.checkpoint()
+        return origin.port == internal.port
+
+    monkeypatch.setattr(ConnectionPool, "is_internal", fake_is_internal)
+    async with internal.running():
+        fake.fault("/", faults.redirect(f"{internal.url}/{MOD.url_path}"))
+        client = client_with({}, public_peers=lambda: True)
+        with as_guest(), pytest.raises(SourceError):
+            await upstream(fake.url, client).fetch_file(MOD, BytesSink(), accept_any)
+        assert (fake.connections, internal.connections) == (1, 0)
+        client.close()
+
+
+async def test_guests_have_their_own_route_to_the_checksum_database(
+    secure: FakeUpstream, environ: dict[str, str]
+) -> None:
+    async with FakeUpstream(sumdb=LOG.respond).running() as public:
+        client = client_with(environ)
+        upstreams = upstream(f"{secure.url.replace('://', '://me:pw@')}|{public.url}", client)
+        with as_guest():
+            await upstreams.fetch_sumdb(LOG.name, "latest")
+        assert secure.log == []
+        await upstreams.fetch_sumdb(LOG.name, "latest")
+        assert secure.log
+        client.close()
+
+
+async def test_guest_does_not_join_a_request_that_has_the_users_credentials() -> None:
+    async def work() -> bool:
+        await trio.testing.wait_all_tasks_blocked()
+        return is_for_guest()
+
+    async with trio.open_nursery() as nursery:
+        requests: Singleflight[bool] = Singleflight(nursery, ())
+        requests.start("key", work)
+        with as_guest():
+            assert await requests.get("key", work)
 
 
 # Requests for peers do not affect the user's own builds

@@ -14,7 +14,13 @@ import trio
 import trustme
 from structlog.testing import capture_logs
 
-from p2pmods.base.concurrency.request_context import FetchPurpose, working_for
+from p2pmods.base.concurrency.request_context import (
+    FetchPurpose,
+    GuestBudget,
+    RequestContext,
+    using_context,
+    working_for,
+)
 from p2pmods.base.concurrency.singleflight import Singleflight
 from p2pmods.base.concurrency.waiting_clients import Waiters, client_waits
 from p2pmods.base.errors import NotFound, Refused
@@ -310,13 +316,17 @@ async def test_background_requests_use_earlier_credentials_but_run_no_command(
     client.close()
 
 
-async def test_peer_requests_run_no_command_and_send_no_credentials(user: User, secure: FakeUpstream) -> None:
+@pytest.mark.parametrize("is_guest", [False, True], ids=["peer", "guest"])
+async def test_peer_requests_run_no_command_and_send_no_credentials(
+    user: User, secure: FakeUpstream, is_guest: bool
+) -> None:
     user.program("login", f"say('{secure.url}', 'Bearer mine')")
     user.goauth = "login"
     client = user.client()
 
     async def fetch_for_peer() -> None:
-        await client.fetch(secure.url, MOD.url_path, ResourceKind.MOD, BytesSink(), anonymous=True)
+        with using_context(RequestContext(guests=GuestBudget(1 << 20, 100) if is_guest else None)):
+            await client.fetch(secure.url, MOD.url_path, ResourceKind.MOD, BytesSink(), anonymous=not is_guest)
 
     with pytest.raises(Refused, match="on behalf of peers"):
         await fetch_for_peer()

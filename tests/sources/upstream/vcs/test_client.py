@@ -55,6 +55,7 @@ if TYPE_CHECKING:
 
 
 posix = pytest.mark.posix("a script with a #! line")
+HASH_TAGS = VersionControl.hash_tags  # A fixture replaces the method during each test.
 
 
 @pytest.fixture
@@ -554,6 +555,18 @@ async def test_content_from_an_internal_repository_is_never_served(tmp_path: Pat
     for _ in range(2):
         with pytest.raises(Refused, match=r"internal (host|address)"):
             await fetch(vcs, FileKind.MOD)
+    await vcs.aclose()
+
+
+@posix
+@pytest.mark.parametrize("private", ["", WIDGET])
+async def test_tags_of_a_public_path_are_checked_only_for_a_command(tmp_path: Path, temp: Path, private: str) -> None:
+    """This run of `go` does not pass the guard against internal hosts."""
+    go = program(tmp_path, f"open({str(tmp_path / 'ran')!r}, 'w')")
+    hosts = InternalHostGuard(Patterns(private), environ={}, resolve=resolve_internal)
+    vcs = make_vcs(temp, {}, go=go, hosts=hosts)
+    await HASH_TAGS(vcs, {V1: {}}, None)
+    assert (tmp_path / "ran").exists() == bool(private)
     await vcs.aclose()
 
 
