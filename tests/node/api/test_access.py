@@ -30,7 +30,9 @@ MOD = f"/{FileKey(WIDGET, FileKind.MOD).url_path}"
 async def test_dns_rebinding_host_is_rejected(world: World, host: str) -> None:
     world.publish()
     async with world.node() as node:
-        assert (await node.get(MOD)).status_code == 200
+        for _ in range(2):  # The second response stays in memory.
+            assert (await node.get(MOD)).status_code == 200
+            await node.node.commands.wait_written()
         for path in (MOD, MOD, "/", "/-/api/v1/status"):
             response = await node.get(path, Host=host)
             assert response.status_code in (400, 421)

@@ -6,6 +6,7 @@ import trio
 from p2pmods.config.values import DiskLimit
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node.api.limits import ApiLimits
+from p2pmods.proxy.fetch.prefetch import Prefetcher
 from p2pmods.proxy.maintenance.disk_limit import HIGH_WATER, DiskLimiter, evictable_zips
 from p2pmods.sources.upstream.errors import UpstreamNotFound
 from p2pmods.sources.upstream.vcs.client import VersionControl
@@ -133,7 +134,7 @@ async def test_downloads_for_guests_stop_when_the_user_fills_the_cache(world, mo
     monkeypatch.setattr(DiskLimiter, "run", idle)  # Eviction would make room again.
     async with world.node(disk_limit=DiskLimit(100_000, None), **TEAM) as node, shared(node) as guest:
         await cache(node, world.publish(text=noise(170_000)))
-        await wait_until(is_stopped, timeout=10)
+        await wait_until(is_stopped)
         assert (await guest.get(url_of(world.publish(OTHER)))).status_code == 404
 
 
@@ -151,6 +152,21 @@ async def test_guests_zip_from_a_peer_is_evicted_first(world):
         assert [entry.key.module for entry in zips] == [OTHER, WIDGET]
 
 
+async def test_guests_do_not_share_their_prefetches_with_other_anonymous_clients(world, monkeypatch):
+    """A prefetch has the rights of the request that triggers it, and that of the other client has credentials."""
+    plans, requesting = [], Prefetcher.requesting
+
+    def record(prefetcher, plan, key):
+        plans.append(plan)
+        return requesting(prefetcher, plan, key)
+
+    monkeypatch.setattr(Prefetcher, "requesting", record)
+    async with world.node(api_token="the-api-token", allow_anonymous=True, **TEAM) as node, shared(node) as guest:
+        assert (await guest.get(url_of(world.publish()))).status_code == 200
+        assert (await node.file(world.publish(OTHER), "zip")).status_code == 200
+    assert plans[0] is not plans[1]
+
+
 async def test_guests_queries_neither_replace_nor_delete_the_users_saved_answers(world):
     branch = f"{WIDGET.path}/@v/main.info"
     newer = world.publish(ModuleVersion(world.publish().path, "v1.1.0"))
@@ -161,7 +177,7 @@ async def test_guests_queries_neither_replace_nor_delete_the_users_saved_answers
         assert (await node.get(f"/{branch}")).json()["Version"] == WIDGET.version
         files[f"/{branch}"] = files[f"/{url_of(newer, 'info')}"]
         assert (await guest.get(branch)).json()["Version"] == newer.version
-        del files[f"/{branch}"]
+        world.upstream.fault(branch, faults.status(404, "not found: invalid version: unknown revision main"))
         await guest.get(branch)
     async with world.node(offline=True) as node:
         assert (await node.get(f"/{branch}")).json()["Version"] == WIDGET.version

@@ -81,8 +81,8 @@ async def test_private_and_unrecorded_modules_look_like_unknown_ones(world, is_o
     async with world.node(private="git.corp.example", offline=is_offline, **TEAM) as node, shared(node) as guest:
         names = [name for module in (private, unrecorded, WIDGET) for name in request_paths(module)]
         responses = [await guest.get(prefix + name) for name in names for prefix in ("", "cached-only/")]
-        [(status, *_)] = {(got.status_code, got.content, *got.headers.items()) for got in responses}
-        assert status == 404
+        assert len({(got.status_code, got.content, *got.headers.items()) for got in responses}) == 1
+        assert responses[0].status_code == 404
         assert world.request_count("corp") == 0
 
 
