@@ -19,6 +19,9 @@ import msgpack
 from p2pmods.config.privacy import Privacy
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.mesh.links.connection import Link
+from p2pmods.mesh.links.pool import Links
+from p2pmods.protocol.identity.swarm import PUBLIC
+from p2pmods.protocol.wire.events import DataArrived, NoticeArrived, RequestArrived
 from p2pmods.sources.bucket.client import Bucket
 from p2pmods.sources.upstream.proxy.http1 import UpstreamConnection
 
@@ -51,35 +54,42 @@ class Secrets:
     def __init__(self, settings, environ):
         self._settings = settings
         self._environ = environ
-        self.team_patterns = ""
+        self.teams = []  # the name and the patterns of each team that the node shares paths with
         self.commands = set()  # the Lists of the commands that the node has seen
         self.released = set()  # the paths that a command without their patterns has requested
         self.heard = set()  # the (swarm, path) of peers' requests, which a director forwards
+        self.received = set()  # the (swarm, path) in peers' response bodies, such as a catalog that is passed on
+        self.corporate = set()  # the (host, path) of allowed requests, which keep their proxy if GOPROXY changes
 
     def patterns(self):
         """Return all patterns, whichever recipient they concern."""
-        texts = [self.team_patterns, *self._own_lists(), *map(",".join, self.commands)]
+        texts = [self._team_patterns(), *self._own_lists(), *map(",".join, self.commands)]
         return set(filter(None, ",".join(texts).split(",")))
 
-    def is_hidden(self, path, recipient):
-        own = self._own_lists()
-        is_shared = matches(self.team_patterns, path)
-        if own.is_private(path):
-            hiding = [own]
-        elif is_shared:
-            hiding = [Lists(path, self._settings.get("no_proxy", path), self._settings.get("no_sumdb", path))]
-        else:
-            hiding = [lists for lists in self.commands if lists.is_private(path) and path not in self.released]
-        return (
-            bool(hiding)
-            and {
-                "a proxy": all(matches(lists.no_proxy, path) for lists in hiding),
-                "the checksum database": all(matches(lists.no_sumdb, path) for lists in hiding),
-                "the bucket": not self._settings.get("bucket_private"),
-                "the public swarm": True,
-                "a team": not is_shared or matches(self._settings.get("private") or "", path),
-            }[recipient]
-        )
+    def is_hidden(self, path, recipient, team=None):
+        if not (hiding := self._lists_that_hide(path)):
+            return False
+        is_shared = matches(self._team_patterns(team), path)
+        return {
+            "a proxy": all(matches(lists.no_proxy, path) for lists in hiding),
+            "the checksum database": all(matches(lists.no_sumdb, path) for lists in hiding),
+            "the bucket": not self._settings.get("bucket_private"),
+            "the public swarm": True,
+            "a team": not is_shared or matches(self._settings.get("private") or "", path),
+        }[recipient]
+
+    def is_for_corporate_proxy(self, path):
+        return self._own_lists().is_private(path) and not self.is_hidden(path, "a proxy")
+
+    def _lists_that_hide(self, path):
+        if (own := self._own_lists()).is_private(path):
+            return [own]
+        if matches(self._team_patterns(), path):
+            return [Lists(path, self._settings.get("no_proxy", path), self._settings.get("no_sumdb", path))]
+        return [lists for lists in self.commands if lists.is_private(path) and path not in self.released]
+
+    def _team_patterns(self, team=None):
+        return ",".join(patterns for name, patterns in self.teams if team in (None, name))
 
     def _own_lists(self):
         go = self._saved_go_settings() | {name: value for name, value in self._environ.items() if value}
@@ -165,9 +175,9 @@ class LeakWatch:
         found, self.found = self.found, []
         assert not found, f"private paths have leaked: {sorted(set(found))}"
 
-    def _inspect(self, secrets, paths, recipient):
+    def _inspect(self, secrets, paths, recipient, team=None):
         for path in paths:
-            if path not in HARMLESS and secrets.is_hidden(path, recipient):
+            if path not in HARMLESS and secrets.is_hidden(path, recipient, team):
                 self.found.append(f"{path} to {recipient}")
 
     def _tap_teams(self, monkeypatch):
@@ -176,7 +186,7 @@ class LeakWatch:
         def record(*arguments, **options):
             shared = from_config(*arguments, **options)
             if secrets := _sender.get():
-                secrets.team_patterns = ",".join(team.patterns.text for team in shared.swarms)
+                secrets.teams = [(team.name, team.patterns.text) for team in shared.swarms]
             return shared
 
         monkeypatch.setattr(SharedPaths, "from_config", record)
@@ -204,38 +214,31 @@ class LeakWatch:
         def send(connection, request):
             if secrets := _sender.get():
                 url = request.split()[1].decode()
-                recipient = "the checksum database" if "/lookup/" in url else "a proxy"
-                self._inspect(secrets, paths_in_url(url), recipient)
+                if "/lookup/" in url:
+                    self._inspect(secrets, paths_in_url(url), "the checksum database")
+                else:
+                    inspect_download(secrets, re.search(rb"(?im)^host: (.*)", request)[1], paths_in_url(url))
             return send_request(connection, request)
+
+        def inspect_download(secrets, host, paths):
+            secrets.corporate.update((host, path) for path in paths if secrets.is_for_corporate_proxy(path))
+            self._inspect(secrets, (path for path in paths if (host, path) not in secrets.corporate), "a proxy")
 
         monkeypatch.setattr(UpstreamConnection, "send_request", send)
 
     def _tap_links(self, monkeypatch):
-        run = Link.run
+        create_pool, run = Links.__init__, Link.run
+
+        def create_labeled_pool(pool, swarm, *arguments, **options):
+            create_pool(pool, swarm, *arguments, **options)
+            pool.watched_swarm = swarm
 
         def run_tapped(link):
             if secrets := _sender.get():
-                swarm = "the public swarm" if link._owner._server_name is None else "a team"
-                for name in ("request", "notify", "respond", "respond_with_body"):
-                    setattr(link.mux, name, partial(send, secrets, swarm, getattr(link.mux, name)))
-                link.mux.send = partial(send_body, secrets, swarm, link.mux.send)
-                link._dispatcher._start_call = partial(receive, secrets, swarm, link._dispatcher._start_call)
+                _LinkTap(secrets, link._owner.watched_swarm, self._inspect).attach(link.mux)
             return run(link)
 
-        def receive(secrets, swarm, start_call, request, data, nursery):
-            secrets.heard.update((swarm, path) for path in paths_in_message(data))
-            start_call(request, data, nursery)
-
-        def send(secrets, swarm, write, *arguments, **options):
-            if secrets.patterns():
-                paths = (path for path in paths_in_message(list(arguments)) if (swarm, path) not in secrets.heard)
-                self._inspect(secrets, paths, swarm)
-            return write(*arguments, **options)
-
-        def send_body(secrets, swarm, write, request, data):
-            self._inspect(secrets, paths_in_body(data, secrets.patterns()), swarm)
-            write(request, data)
-
+        monkeypatch.setattr(Links, "__init__", create_labeled_pool)
         monkeypatch.setattr(Link, "run", run_tapped)
 
     def _tap_bucket(self, monkeypatch):
@@ -248,6 +251,42 @@ class LeakWatch:
             return _TappedStore(store, lambda key: self._inspect(secrets, paths_in_url(key), "the bucket"))
 
         monkeypatch.setattr(Bucket, "_store", open_tapped)
+
+
+class _LinkTap:
+    def __init__(self, secrets, swarm, inspect):
+        self._secrets = secrets
+        self._swarm = swarm.name
+        self._recipient = "the public swarm" if swarm == PUBLIC else "a team"
+        self._inspect = inspect
+
+    def attach(self, mux):
+        for name in ("request", "notify", "respond", "respond_with_body"):
+            setattr(mux, name, partial(self._send_message, getattr(mux, name)))
+        mux.send = partial(self._send_body, mux.send)
+        mux.receive_data = partial(self._receive, mux.receive_data)
+
+    def _receive(self, receive_data, data, **options):
+        secrets, events = self._secrets, receive_data(data, **options)
+        for event in events:
+            if isinstance(event, RequestArrived | NoticeArrived) and secrets.patterns():
+                secrets.heard.update((self._swarm, path) for path in paths_in_message(event.message))
+            elif isinstance(event, DataArrived):
+                secrets.received.update((self._swarm, path) for path in paths_in_body(event.data, secrets.patterns()))
+        return events
+
+    def _send_message(self, write, *arguments, **options):
+        if self._secrets.patterns():
+            self._inspect_own(paths_in_message(list(arguments)), passed_on=self._secrets.heard)
+        return write(*arguments, **options)
+
+    def _send_body(self, write, request, data):
+        self._inspect_own(paths_in_body(data, self._secrets.patterns()), passed_on=self._secrets.received)
+        write(request, data)
+
+    def _inspect_own(self, paths, passed_on):
+        own = (path for path in paths if (self._swarm, path) not in passed_on)
+        self._inspect(self._secrets, own, self._recipient, self._swarm)
 
 
 class _TappedStore:

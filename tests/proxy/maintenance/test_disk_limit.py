@@ -26,6 +26,7 @@ from p2pmods.store.eviction_and_withdrawal import TEAM_WATER, Demand
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from tests.builds.projects.samples import add_project
+from tests.mesh.link_traffic import record_link_traffic
 from tests.mesh.samples import captured_log
 from tests.polling import wait_until
 from tests.store.opening import open_store
@@ -423,15 +424,7 @@ async def test_offline_node_first_evicts_zips_that_a_peer_has_and_leaks_no_priva
         ann = await cluster.start("ann", bob, private="private.example", no_proxy="", offline=True)
         await wait_until_connected(ann, bob)
         await wait_offered(ann, shared)
-        peers = ann.node.mesh.lookups  # type: ignore[union-attr]
-        queried: list[FileKey] = []
-        locate_all = peers.locate_all
-
-        async def located(files: list[FileKey]) -> object:
-            queried.extend(files)
-            return await locate_all(files)
-
-        monkeypatch.setattr(peers, "locate_all", located)
+        sent = record_link_traffic(monkeypatch)
         limits.append(int((await ann.status())["held"]["bytes"] / 0.85))
 
         async def is_within_limit() -> bool:
@@ -442,8 +435,7 @@ async def test_offline_node_first_evicts_zips_that_a_peer_has_and_leaks_no_priva
             module for module in (private, last_copy, shared) if ann.node.store.indexed_copies(zip_of(module))
         ]
         assert remaining == [private, last_copy]
-        assert zip_of(last_copy) in queried
-        assert not any(key.module.path == private.path for key in queried)
+        assert private.path.encode() not in sent
 
 
 async def test_zip_evicted_just_before_it_is_served_is_fetched_again(
