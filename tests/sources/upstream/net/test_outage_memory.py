@@ -21,6 +21,7 @@ from p2pmods.sources.upstream.net.streams import ConnectFailed
 from p2pmods.sources.upstream.prefix_search import LIST, PrefixSearch
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.proxy.outage_probe import OutageProbe
+from tests.privacy import allow_all
 from tests.seeds import seeds
 from tests.sources.upstream.world import WIDGET, upstream
 
@@ -33,7 +34,14 @@ class ClientOfFickleHost(ProxyClient):
     """The host at URL drops packets until `back_at`, and then refuses or takes `delay` seconds to connect."""
 
     def __init__(self):
-        super().__init__(HostReachability(), limits=UpstreamLimits(), environ={}, netrc={}, random_fraction=lambda: 0)
+        super().__init__(
+            HostReachability(),
+            limits=UpstreamLimits(),
+            clearance=allow_all,
+            environ={},
+            netrc={},
+            random_fraction=lambda: 0,
+        )
         self.exchanges.run = self._exchange
         self.back_at = -math.inf
         self.delay = 0.05
