@@ -124,6 +124,15 @@ async def test_a_command_with_a_go_sum_hash_does_not_contact_the_host(world: Wor
         assert laptop.host.take_sent() == b""
 
 
+async def test_a_version_that_the_proxy_lacked_is_checked(world: World, laptop: Laptop) -> None:
+    async with world.node(private=LIB, no_proxy="", upstream=f"{world.upstream.url},direct") as node:
+        first = await laptop.download(node, "first")
+        assert world.request_count(V1.path)
+        laptop.move_tag("api/file")
+        assert await laptop.download(node, "moved") == first
+        assert await alarms(node) == [f"signed:{V1}"]
+
+
 @NO_PAUSE
 async def test_a_client_that_is_no_go_command_is_checked_with_the_nodes_own_login(
     world: World, laptop: Laptop, monkeypatch: pytest.MonkeyPatch
