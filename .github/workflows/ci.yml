@@ -19,7 +19,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stages: [lint docs oldest mac, tests, slow, binary live s3 windows] # together, `.ci/run all`
+        stages: [lint docs oldest mac, tests, slow, long, binary live s3 windows] # together, `.ci/run all`
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6

@@ -29,7 +29,12 @@ MACHINES = 3
 TIMING_RULES = ("time ", "taken over ")  # Rules that may fail on a busy machine.
 
 
-pytestmark = [pytest.mark.slow, pytest.mark.go, pytest.mark.skipif(bool(skip_reason()), reason=skip_reason())]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.long,
+    pytest.mark.go,
+    pytest.mark.skipif(bool(skip_reason()), reason=skip_reason()),
+]
 
 
 @pytest.fixture(scope="module")

@@ -69,8 +69,9 @@ pytestmark = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.waits
-@pytest.mark.timeout(900)
+@pytest.mark.timeout(1800)
 def test_commands_of_a_working_day_work_during_an_outage_on_both_routes(tmp_path: Path) -> None:
     assert GO is not None
     plan = make_plan(tmp_path / "programs", synthetic_catalog(tmp_path / "catalog", GO), GO, STEPS)

@@ -27,6 +27,7 @@ pytestmark = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.waits
 @pytest.mark.timeout(900)
 def test_every_student_gets_the_same_results_as_go_alone(tmp_path: Path) -> None:

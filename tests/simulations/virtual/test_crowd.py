@@ -33,7 +33,7 @@ from simulations.virtual.mesh_cluster import MeshCluster
 from simulations.virtual.topology import CABLE, Location, Site
 from simulations.virtual.zips import Zips
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 SEATS = Seats(vetting_threshold=5, crowd_threshold=10, target=12, maximum=16)
 LIMITS = MeshLimits(seats=SEATS)

@@ -6,7 +6,7 @@ import pytest
 
 from simulations.large_zip import Fault, Room, main, time_alone
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 SIZE = 10 << 20
 
