@@ -204,7 +204,7 @@ async def test_tampered_copy_in_the_module_cache_is_found_without_a_request_and_
         await wait_until(lambda: True in copies() and copies()[True].h1)
         assert not copies()[True].proven
         await node.control("POST", "prove", {"modules": [str(WIDGET)]})
-        assert await mismatch_sources(node) == ["module-cache"]
+        assert await wait_until(lambda: mismatch_sources(node)) == ["module-cache"]  # The scan may be raising it.
         assert {place: file.proven for place, file in copies().items()} == {False: True, True: False}
 
 
