@@ -99,7 +99,10 @@ def git_outage_advice(report: StatusReport) -> str:
     is_idle = projects is not None and projects["replication"] is None  # The node is stopped, or `replicate` is off.
     if is_idle or report.get("settings", {}).get("module_cache") is False:
         return f"modules that are not in Go's module cache need `{suggest('run -- go ...')}`"
-    return f"builds of fetched commits work with plain `go`; everything else needs `{suggest('run -- go ...')}`"
+    return (
+        "plain `go` builds the working tree and the current branch's fetched upstream; "
+        f"for anything else, or after `go clean -modcache`, use `{suggest('run -- go ...')}`"
+    )
 
 
 def teams(swarms: list[SwarmReport]) -> list[SwarmReport]:

@@ -249,7 +249,8 @@ function drawSwarms() {
     const cases =
       status.projects?.replication === null || !status.settings.module_cache
         ? "modules that are not in Go's module cache need"
-        : "builds of fetched commits work with plain `go`; everything else needs";
+        : "plain `go` builds the working tree and the current branch's fetched upstream; " +
+          "for anything else, or after `go clean -modcache`, use";
     const advice = `${cases} \`${hint("run -- go ...")}\``;
     const note = el("span", withCode(`If Git is down, ${advice}`));
     rows.push(["Private route", `via Git for ${status.go.via_git.replaceAll(",", ", ")}`, note]);

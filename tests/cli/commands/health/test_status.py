@@ -264,7 +264,8 @@ def test_either_private_route_is_healthy_and_explained(tmp_path, gonoproxy: str,
     assert (f"{via_git} (via Git" in text) == ("run -- go" in text) == bool(via_git)
     assert ("via the node" in text) == (via_git != "corp.example")
     outage = running(go=go, upstream={"state": "offline"})["verdict"]["attention"][0]
-    assert ("fetched commits" in outage["hint"]) == bool(via_git)
+    for limit in ("working tree", "current branch", "go clean -modcache"):
+        assert (limit in outage["hint"]) == (limit in text) == bool(via_git)
 
 
 def test_fetched_commits_are_not_promised_if_nothing_fills_the_module_cache(tmp_path) -> None:
@@ -273,12 +274,12 @@ def test_fetched_commits_are_not_promised_if_nothing_fills_the_module_cache(tmp_
     projects = {**counts, "min_copies": None, "min_online": None, "replication": None}
     text = "\n".join(summary(running(go=go_status(tmp_path, settings, running()), projects=projects)))
     assert "run -- go" in text
-    assert "fetched commits" not in text
+    assert "plain `go`" not in text
 
 
 def test_fetched_commits_are_not_promised_if_the_module_cache_is_off() -> None:
     go = {**running()["go"], "via_git": "corp.example"}
-    assert "fetched commits" not in "\n".join(summary(running(go=go, settings={"module_cache": False})))
+    assert "plain `go`" not in "\n".join(summary(running(go=go, settings={"module_cache": False})))
 
 
 DOWN = {"state": "offline", "unreachable": ["proxy.example"], "has_worked": True}
