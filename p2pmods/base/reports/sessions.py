@@ -42,6 +42,15 @@ class FailedDownload(TypedDict):
     advice: NotRequired[str]
 
 
+class OldAnswerReport(TypedDict):
+    """A version list or query that was answered from the cache, because the upstream failed."""
+
+    at: float
+    name: str
+    version: str  # the result of the query, or the newest version in the list
+    reason: str
+
+
 class SourceCounts(TypedDict):
     """What came from one kind of source."""
 
@@ -103,6 +112,7 @@ class SessionCounts(DownloadSummary):
     requests: int
     unproven: int  # unverified public files
     held_back: NotRequired[list[str]]  # versions that the cooldown withheld
+    old_answers: NotRequired[list[OldAnswerReport]]
     ahead: NotRequired[PrefetchReport]  # what was prefetched
     trouble: NotRequired[str | None]  # why files could not be cached; only for a session that uses the disk reserve
     mismatched: NotRequired[list[str]]  # files that were served before the checksum database contradicted them

@@ -15,7 +15,7 @@ from p2pmods.base.reports.mesh import MeshReport, PeerSummary, SwarmReport
 from p2pmods.base.reports.modules import RulesReport
 from p2pmods.base.reports.projects import ProjectsSummary
 from p2pmods.base.reports.refusals import RefusedVersion
-from p2pmods.base.reports.sessions import CommandReport
+from p2pmods.base.reports.sessions import CommandReport, OldAnswerReport
 
 
 class UsageReport(TypedDict):
@@ -109,15 +109,6 @@ class UninspectedReport(TypedDict):
     at: float
     cause: str  # completes "because it …"
     hint: str
-
-
-class OldAnswerReport(TypedDict):
-    """A version list or query that was answered from the cache, because the upstream failed."""
-
-    at: float
-    name: str
-    version: str  # the result of the query, or the newest version in the list
-    reason: str
 
 
 class FailureReport(TypedDict):

@@ -11,6 +11,7 @@ import trio
 
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.proxy.fetch.probe_failure_filter import find_probes
+from p2pmods.proxy.fetch.recent_failures import MAX_OLD_ANSWERS
 from p2pmods.proxy.ingest.fetch_result import NotInModuleCache
 from p2pmods.sources.upstream.errors import UpstreamRefused
 from p2pmods.store.trust.evidence import SourceKind
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
         DownloadSummary,
         FailedDownload,
         FileCounts,
+        OldAnswerReport,
         ProgressReport,
         SessionCounts,
         SourceCounts,
@@ -58,6 +60,7 @@ class SessionStats:
     _missing: dict[str, FailedDownload] = field(default_factory=dict)
     _listings: set[str] = field(default_factory=set)
     _withheld: set[str] = field(default_factory=set)
+    _old_answers: dict[str, OldAnswerReport] = field(default_factory=dict)  # by the name of the request
     _pending: list[str] = field(default_factory=list)
     _has_abandoned_request: bool = False
     _pending_since: float = 0.0
@@ -78,6 +81,8 @@ class SessionStats:
         other._outage_paths |= self._outage_paths
         other._provider_by_file |= self._provider_by_file
         other.providers |= self.providers
+        for answer in self._old_answers.values():
+            other.record_old_answer(answer)
 
     def record(self, result: FetchResult, *, pinned: bool) -> None:
         """Record a file that was served. `pinned` means that the command's go.sum lists its hash."""
@@ -143,6 +148,12 @@ class SessionStats:
                 stats._listings.add(name)
             if withheld and len(stats._withheld) < MAX_MISSING:
                 stats._withheld.add(withheld)
+
+    def record_old_answer(self, answer: OldAnswerReport) -> None:
+        """Record that the command may have missed a newer version. A later, current answer does not undo that."""
+        for stats in self._invalidate():
+            if len(stats._old_answers) < MAX_OLD_ANSWERS:
+                stats._old_answers[answer["name"]] = answer
 
     def record_failure(self, failure: FetchFailed) -> bool:
         """Record a failure for the report. Return False if the outermost statistics have no room for it."""
@@ -262,6 +273,7 @@ class SessionStats:
             "unproven": len(unproven),
             "missing": self._without_probes(files, self._missing.copy()),
             "held_back": withheld,
+            "old_answers": list(self._old_answers.copy().values()),
             "waited_s": round(self._total_wait, 3),
             "ahead": {
                 "files": len(prefetched),

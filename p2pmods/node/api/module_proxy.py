@@ -379,7 +379,9 @@ class ModuleProxyApi:
     def _record_listing(self, session: Session | None, name: str, listing: VersionResponse) -> None:
         self._failures.record_success(name)
         if listing.old is not None:
-            self._failures.record_old_answer(name, listing.old.version, listing.old.cause)
+            answer = self._failures.record_old_answer(listing.old)
+            if session is not None:
+                session.stats.record_old_answer(answer)
         elif listing.source is not SourceKind.STORE:
             self._failures.forget_old_answer(name)
         if session is not None:

@@ -14,7 +14,8 @@ from p2pmods.base.errors import printable
 from p2pmods.base.problems import Code
 
 if TYPE_CHECKING:
-    from p2pmods.base.reports.status import FailureReport, OldAnswerReport, StatusReport
+    from p2pmods.base.reports.sessions import OldAnswerReport
+    from p2pmods.base.reports.status import FailureReport, StatusReport
 
 RECENT_FAILURE_AGE: Final = 600.0  # Seconds for which a failed download needs attention.
 OLD_ANSWER_AGE: Final = 3600.0  # Seconds for which an old answer to a version query does.

@@ -12,21 +12,25 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.concurrency.backoff import FailureLog
 from p2pmods.base.concurrency.request_context import is_for_guest
-from p2pmods.base.errors import NotFound, SourceError
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.proxy.fetch.probe_failure_filter import enclosing_infos, find_probes, may_be_probe
+from p2pmods.proxy.fetch.query_keys import request_name
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from p2pmods.base.reports.status import FailureReport, OldAnswerReport
+    from p2pmods.base.reports.sessions import OldAnswerReport
+    from p2pmods.base.reports.status import FailureReport
+    from p2pmods.proxy.fetch.old_answers import OldAnswer
     from p2pmods.proxy.ingest.fetch_result import FetchFailed
 
 # The maximum number of failures to remember.
 MAX_FAILURES: Final = 50
 # The maximum number of successes to remember. `RecentFailures.recent` needs them to recognize probes.
 MAX_SUCCESSES: Final = 200
+# The maximum number of old answers to remember. `go get -u` can get one for every module of a large project.
+MAX_OLD_ANSWERS: Final = 2000
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +66,7 @@ class RecentFailures:
         self._clock = clock
         self._failures: deque[Failure] = deque(maxlen=MAX_FAILURES)
         self._successes: BoundedDict[str, None] = BoundedDict(MAX_SUCCESSES)
-        self.old_answers: BoundedDict[str, OldAnswerReport] = BoundedDict(MAX_FAILURES)
+        self.old_answers: BoundedDict[str, OldAnswerReport] = BoundedDict(MAX_OLD_ANSWERS)
         self._log = FailureLog("failed to serve a request")
         self.totals = {FailureVerdict.UNAVAILABLE: 0, FailureVerdict.REFUSED: 0}
 
@@ -99,10 +103,11 @@ class RecentFailures:
             for old in [failure for failure in self._failures if failure.name == name]:
                 self._failures.remove(old)
 
-    def record_old_answer(self, name: str, version: str, cause: SourceError) -> None:
-        """Record that a query was answered from the cache. An upstream without the module has no newer answer."""
-        if not isinstance(cause, NotFound):
-            self.old_answers[name] = {"at": self._clock(), "name": name, "version": version, "reason": str(cause)}
+    def record_old_answer(self, old: OldAnswer) -> OldAnswerReport:
+        """Record that a query was answered from the cache, and return that record."""
+        name = request_name(old.path, old.query_key)
+        self.old_answers[name] = {"at": self._clock(), "name": name, "version": old.version, "reason": str(old.cause)}
+        return self.old_answers[name]
 
     def forget_old_answer(self, name: str) -> None:
         """Record that a client has received the upstream's answer to a query."""
