@@ -420,6 +420,11 @@ class GoSessions:
         if not self._is_own_command(command):
             await self._project_reader.read(command.directory, partial(self._record_build, command, program))
 
+    def record_download_from_git(self, command: GoCommand) -> None:
+        """Report that a command has finished getting modules from Git by itself."""
+        if not self._is_own_command(command):
+            self._projects.on_git_download.notify(command)
+
     def record_git_download(self) -> None:
         """Report that a command has finished getting modules from Git by itself."""
         self._projects.on_git_download.notify()
