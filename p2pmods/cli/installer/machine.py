@@ -16,7 +16,7 @@ from p2pmods.config.off_record import OffRecord, read_off_record
 
 if TYPE_CHECKING:
     from p2pmods.config import Config
-    from p2pmods.config.setup_record import PrivateVia
+    from p2pmods.config.setup_record import PrivateVia, SetupRecord
     from p2pmods.config.team_paths import SharedPaths
 
 
@@ -42,12 +42,17 @@ class Machine:
         return read_off_record(self.config.data) or OffRecord()
 
     @cached_property
-    def private_via(self) -> PrivateVia | None:
-        """The chosen route for private modules, which is also remembered while p2pmods is off."""
+    def last_setup(self) -> SetupRecord | None:
+        """The record of the latest setup, which is also remembered while p2pmods is off."""
         record = self.go.record
         with suppress(UserError):  # A new setup replaces a damaged record.
             record = record or self.off.setup
-        return self.planned_route or (record.private_via if record else None)
+        return record
+
+    @property
+    def private_via(self) -> PrivateVia | None:
+        """The chosen route for private modules."""
+        return self.planned_route or (self.last_setup.private_via if self.last_setup else None)
 
     def node_lacks(self, key: str) -> bool:
         """Return whether a node is running that is too old to have `key` in its status."""

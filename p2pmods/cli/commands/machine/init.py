@@ -107,7 +107,7 @@ def init(
     Examples:
       p2pmods init
       p2pmods init office
-      p2pmods init office --private git.corp.example --yes
+      p2pmods init office --private git.corp.example
     """
     request = Request(flags, name=team, private=patterns, public=public, build_cache=build_cache)
     set_up_machine(request, skip_confirmation=skip_confirmation)
@@ -133,7 +133,7 @@ def join(
 
     Examples:
       p2pmods join office:vxxi4kabhqzg...
-      p2pmods join office:vxxi4kabhqzg... --build-cache --yes
+      p2pmods join office:vxxi4kabhqzg... --private-via git --yes
     """
     request = Request(flags, invite=" ".join(words), public=public, build_cache=build_cache, private_via=private_via)
     set_up_machine(request, skip_confirmation=skip_confirmation)
@@ -161,7 +161,7 @@ def create_team(
 
     Examples:
       p2pmods team create office
-      p2pmods team create office --private git.corp.example --yes
+      p2pmods team create office --private git.corp.example --private-via git --yes
     """
     request = Request(
         flags,

@@ -12,7 +12,7 @@ from p2pmods.cli.commands.machine.init_plan import with_answer
 from p2pmods.cli.commands.teams.team_plan import cached_private_modules, exposure_lines, exposure_rule
 from p2pmods.cli.installer.go.goprivate import node_route_obstacle
 from p2pmods.cli.options import with_default
-from p2pmods.cli.terminal.output import ask, confirm, echo, first_few, print_rows
+from p2pmods.cli.terminal.output import ask, echo, first_few, print_rows
 from p2pmods.config.setup_record import PrivateVia
 from p2pmods.config.values import Replicate
 
@@ -25,11 +25,14 @@ private_via_option = click.option(
     callback=lambda _context, _option, value: value and PrivateVia(value),
     help=with_default(
         "Choose whether `go` downloads shared private modules from your Git host or from the node.",
-        "your earlier choice, otherwise node",
+        "your earlier choice; otherwise git if you are asked, and node with --yes",
     ),
 )
 _ROUTES: Final = {
-    PrivateVia.GIT: "`go` keeps using your Git host, and fetched commits build in an outage.",
+    PrivateVia.GIT: (
+        "`go` keeps using your Git host. In an outage, it builds the working tree and the current branch's fetched "
+        "upstream. For anything else, or after `go clean -modcache`, use `{run}`."
+    ),
     PrivateVia.NODE: (
         "`go` works in an outage but needs the node, some forms of `go get` differ, and a command that overrides "
         "GOPROXY leaks their paths."
@@ -46,7 +49,7 @@ def print_consequences(plan: Plan) -> None:
         echo(line)
     if not plan.team.wanted.patterns:
         return
-    echo(_ROUTES[plan.route])
+    _print_route(plan)
     if plan.route is PrivateVia.NODE and plan.machine.private_via is None:
         echo(f"To keep using your Git host, run `{suggest('team setup --private-via git')}`.")
 
@@ -55,17 +58,10 @@ def ask_about_private_modules(plan: Plan) -> Plan:
     """Return the plan for the user's answer. The default is no, unless the modules are shared or in `--private`."""
     if plan.team is None or not plan.team.offered:
         return plan
-    sharing = with_answer(plan, shares=True)
+    sharing = _plan_for_yes(plan)
     _print_offer(sharing)
-    question = f"Share private modules with team {plan.team.wanted.name}?"
-    is_shared = bool(plan.team.wanted.patterns or plan.request.private)
-    if sharing.route is not None and plan.request.private_via is None and node_route_obstacle(os.environ) is None:
-        print_rows((route, _ROUTES[route]) for route in PrivateVia)
-        chosen = _ask_for_route(question, sharing.route, is_shared=is_shared)
-        answered = sharing if chosen is sharing.route else with_answer(plan, shares=chosen is not None, route=chosen)
-    else:
-        echo(_ROUTES[sharing.route])
-        answered = sharing if confirm(question, default=is_shared) else with_answer(plan, shares=False)
+    _print_route(sharing)
+    answered = _ask(plan, sharing)
     earlier = list(plan.go_steps())
     if further := [step for step in answered.go_steps() if step not in earlier]:
         echo("This will also:")
@@ -73,18 +69,38 @@ def ask_about_private_modules(plan: Plan) -> Plan:
     return answered
 
 
-def _ask_for_route(question: str, usual: PrivateVia, *, is_shared: bool) -> PrivateVia | None:
-    """Return the chosen route, or None for no. A plain yes chooses the `usual` route."""
-    default = usual.value if is_shared else "no"
-    choices = "/".join(word.upper() if word == default else word for word in (*PrivateVia, "no"))
+def _plan_for_yes(plan: Plan) -> Plan:
+    """Return the plan that shares private modules: by the route that the machine has, or else by Git."""
+    machine = plan.machine
+    record = machine.last_setup
+    is_earlier_strict_setup = record is not None and record.strict  # Those did not save their route.
+    sharing = with_answer(plan, shares=True)
+    if machine.private_via is not None or is_earlier_strict_setup or sharing.route is None:
+        return sharing
+    return with_answer(plan, shares=True, route=PrivateVia.GIT)
+
+
+def _ask(plan: Plan, sharing: Plan) -> Plan:
+    """Return `sharing` for yes, and `plan` without private modules for no. The name of a route also means yes."""
+    assert plan.team is not None
+    is_shared = bool(plan.team.wanted.patterns or plan.request.private)
+    question = f"Share private modules with team {plan.team.wanted.name}? {'[Y/n]' if is_shared else '[y/N]'}"
     while True:
-        answer = ask(f"{question} [{choices}]", default=default)
+        answer = ask(question, default="y" if is_shared else "n")
         if answer in ("", "n", "no"):
-            return None
-        if answer in ("y", "yes"):
-            return usual
-        if answer in list(PrivateVia):
-            return PrivateVia(answer)
+            return with_answer(plan, shares=False)
+        if answer in ("y", "yes", sharing.route):
+            return sharing
+        if answer == PrivateVia.NODE and (obstacle := node_route_obstacle(os.environ)) is not None:
+            echo(f"The `node` route is not available, because {obstacle}.")
+        elif answer in list(PrivateVia):
+            chosen = with_answer(plan, shares=True, route=PrivateVia(answer))
+            _print_route(chosen)
+            return chosen
+
+
+def _print_route(plan: Plan) -> None:
+    echo(_ROUTES[plan.route].format(run=suggest("run -- go ...")))
 
 
 def _print_offer(sharing: Plan) -> None:

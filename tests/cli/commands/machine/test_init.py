@@ -160,9 +160,9 @@ async def test_private_modules_are_served_only_after_a_separate_yes(
     cache_secret(bob)
     invite = (await ann.set_up("init", "office", "--private", "github.com/corp")).splitlines()[-1]
     asked = await join("y\n\n\n")
-    for fact in (f"{SECRET.path} (1 version)", "Git permissions", "overrides GOPROXY", "team office? [git/node/NO]"):
+    for fact in (f"{SECRET.path} (1 version)", "Git permissions", "current branch", "team office? [y/N]"):
         assert fact in asked
-    assert asked.count("forms of `go get`") == 1
+    assert "forms of `go get`" not in asked
     declined = read_env_file(bob.goenv)
     assert (declined["GOPRIVATE"], "GONOPROXY" in declined, "|" in declined["GOPROXY"]) == (
         "github.com/corp",
@@ -177,10 +177,10 @@ async def test_private_modules_are_served_only_after_a_separate_yes(
     assert json.loads((await bob.run("offered", "--json")).out)["private"] == []
     assert parse_invite((await bob.run("swarm", "invite", "office")).out.splitlines()[-1]).patterns
 
-    await join("y\n")
+    assert "overrides GOPROXY" in await join("node\n")
     assert read_env_file(bob.goenv)["GONOPROXY"] == "p2pmods"
     assert await is_served()
-    assert "[git/NODE/no]" in await join("n\n")
+    assert "[Y/n]" in await join("n\n")
     assert read_env_file(bob.goenv) == declined
     assert json.loads((await bob.run("offered", "--json")).out)["private"] == []
 
@@ -194,7 +194,7 @@ async def test_goprivate_enters_the_invite_only_after_a_yes(machine: Any, monkey
         answer(monkeypatch, answers)
         done = await ann.run("init", "office")
         assert str(parse_invite(done.out.splitlines()[-1]).patterns) == patterns
-        assert ("GONOPROXY" in read_env_file(ann.goenv)) == bool(patterns)
+        assert "GONOPROXY" not in read_env_file(ann.goenv)
     for command in (
         ["init", "office", "--yes"],
         ["init", "office", "--private", "github.com/corp"],

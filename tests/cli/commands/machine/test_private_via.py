@@ -32,13 +32,14 @@ async def direct_patterns(user):
     return set((await user.go_env("GONOPROXY")).split(",")) - {"p2pmods"}
 
 
-async def test_the_question_offers_both_routes_and_remembers_the_answer(machine, monkeypatch):
+async def test_yes_selects_git_unless_the_machine_has_a_route(machine, monkeypatch):
     ann = machine()
     for answers, prompt, direct in (
-        ("y\ngti\ngit\n\n", "[git/node/NO]", {"git.corp.example"}),
-        ("\n", "[GIT/node/no]", {"git.corp.example"}),
-        ("y\n", "[GIT/node/no]", {"git.corp.example"}),
-        ("node\n", "[GIT/node/no]", set()),
+        ("y\nyse\nyes\n", "office? [y/N]", {"git.corp.example"}),
+        ("\n", "[Y/n]", {"git.corp.example"}),
+        ("node\n", "[Y/n]", set()),
+        ("y\n", "[Y/n]", set()),
+        ("git\n", "[Y/n]", {"git.corp.example"}),
     ):
         answer(monkeypatch, answers)
         done = await ann.run("join", INVITE)
@@ -46,12 +47,16 @@ async def test_the_question_offers_both_routes_and_remembers_the_answer(machine,
         assert await direct_patterns(ann) == direct
 
 
-async def test_the_node_route_is_refused_if_it_would_have_no_effect(machine):
+async def test_the_node_route_is_refused_if_it_would_have_no_effect(machine, monkeypatch):
     ann = machine()
     await ann.go_env("-w", "GONOPROXY=git.corp.example")
     before = ann.files()
     assert "you have set GONOPROXY" in await fails(ann, "join", INVITE, "--private-via", "node", "--yes")
     assert ann.files() == before
+    answer(monkeypatch, "y\nnode\ngit\n")
+    out = await succeeds(ann, "join", INVITE)
+    assert "not available, because you have set GONOPROXY" in out
+    assert "shared: git.corp.example" in out
 
 
 async def test_a_machine_that_had_to_take_the_git_route_stays_on_it(machine):
@@ -84,7 +89,7 @@ async def test_a_scripts_additions_to_gonoproxy_survive_a_switch(machine):
     assert "|" in await ann.go_env("GOPROXY")
 
 
-async def test_a_setup_of_an_earlier_release_stays_as_it_is_until_a_route_is_chosen(machine):
+async def test_a_setup_of_an_earlier_release_stays_as_it_is_until_a_route_is_chosen(machine, monkeypatch):
     ann = machine()
     await ann.set_up("join", INVITE)
     record = json.loads((ann.data / "setup.json").read_text())
@@ -92,7 +97,8 @@ async def test_a_setup_of_an_earlier_release_stays_as_it_is_until_a_route_is_cho
     (ann.data / "setup.json").write_text(json.dumps(record))
     await ann.go_env("-w", "GOPRIVATE=mine.example,git.corp.example")
     before = read_env_file(ann.goenv)
-    for command in ("team setup --yes", "off", "on"):
+    answer(monkeypatch, "y\ny\n")
+    for command in ("team setup --yes", "team setup", "off", "on"):
         await succeeds(ann, *command.split())
     assert read_env_file(ann.goenv) == before
     await ann.set_up("team", "setup", "--private-via", "node")
