@@ -23,6 +23,7 @@ from p2pmods.cli.commands.health.status import next_step, problems_of, status_re
 from p2pmods.cli.doctor.disk_checks import check_disk
 from p2pmods.cli.doctor.docker_firewall import check_docker_firewall
 from p2pmods.cli.doctor.finding import go_reset_command, go_set_command, passed, skipped
+from p2pmods.cli.doctor.git_hosts import check_git_hosts
 from p2pmods.cli.doctor.node_route import check_node_route
 from p2pmods.cli.doctor.node_state import describe_node
 from p2pmods.cli.doctor.private_route import check_private_route
@@ -81,6 +82,7 @@ _LABELS: Final = {
     "port": "Proxy port",
     **{name: name for name in ("GOPROXY", "GOFLAGS", *GO_NAMES)},
     "private": "Private modules",
+    "git": "Git host",
     "programs": "Open programs",
     "commands": "Go commands",
     "fallback": "Fallback",
@@ -114,8 +116,9 @@ _LABELS: Final = {
 @data_option
 @json_option
 def doctor(data: Path | None, *, as_json: bool) -> int:
-    """Checks your Go settings and the disk and, if the node is running, its upstream, clock, network, teams and
-    peers. Suggests a fix for each problem, and exits with status 1 if it finds any.
+    """Checks your Go settings, the disk and the current project's Git hosts and, if the node is running, its
+    upstream, clock, network, teams and peers. Suggests a fix for each problem, and exits with status 1 if it finds
+    any.
 
     Examples:
       p2pmods doctor
@@ -159,7 +162,7 @@ def _closing_lines(status: StatusReport, data: Path) -> list[str]:
     """Return what the user still has to do before `go` uses a running node, if anything."""
     advice = hint_lines(next_step(status, data))
     if status["api"] is None and not is_untouched(status, status["go"]):
-        skip_note = "The network checks were skipped because the node is not running."
+        skip_note = "The node's network checks were skipped because it is not running."
         is_advised = status["go"]["set_up"] and not status["starts_on_demand"]  # by the GOPROXY check
         return [skip_note, *hint_lines("" if is_advised else start_hint(data))]
     return [status["verdict"]["text"], *advice] if advice else []
@@ -223,6 +226,7 @@ def _probes(
         yield check_private(go)
         yield from () if is_server(report) else check_private_route(config.data, report["go"])
         yield from check_node_route(config.data)
+        yield from check_git_hosts(config, report)
         if (problem := fallback_problem(config, read_setup_record(config.data))) is not None:
             yield notice("fallback", problem)
     yield from check_docker_firewall(config, config.listen.port if node is None else urlsplit(node.api).port)

@@ -25,7 +25,7 @@ private_via_option = click.option(
     callback=lambda _context, _option, value: value and PrivateVia(value),
     help=with_default(
         "Choose whether `go` downloads shared private modules from your Git host or from the node.",
-        "your earlier choice; otherwise git if you are asked, and node with --yes",
+        "your earlier choice, git if you answer the question, otherwise node",
     ),
 )
 _ROUTES: Final = {

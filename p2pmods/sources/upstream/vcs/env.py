@@ -48,6 +48,14 @@ _GIT_HTTP_KEYS: Final = frozenset(
 # Removed from a client's environment: its working directory, GOROOT (the node runs the `go` command from that
 # directory), and the variables that make Git print passwords.
 _EXCLUDED_VARIABLES: Final = re.compile("(OLD)?PWD|GOROOT|GIT_(TRACE|CURL_VERBOSE).*", re.DOTALL)
+_NO_PROMPTS: Final = {
+    "GIT_TERMINAL_PROMPT": "0",
+    "GIT_ASKPASS": "",  # An empty value also overrides core.askPass and SSH_ASKPASS.
+    "SSH_ASKPASS_REQUIRE": "never",
+    "GCM_INTERACTIVE": "never",
+}
+# Where credential helpers, GnuPG and SSH before 8.4 would show a prompt.
+_SCREEN_VARIABLES: Final = ("DISPLAY", "WAYLAND_DISPLAY", "GPG_TTY")
 MAX_GIT_CONFIG: Final = 1 << 20
 GIT_CONFIG_TIMEOUT: Final = 10.0  # seconds
 
@@ -117,6 +125,11 @@ def client_go_environment(directory: Path, environ: Mapping[str, str]) -> dict[s
     if re.fullmatch("[0-9]{1,9}", count):  # otherwise leave it to Git to report the invalid value
         env |= _git_config(_GIT_CONFIG, start=int(count))
     return env
+
+
+def without_prompts(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return `environ`, adapted so that a Git that has no terminal fails instead of asking the user."""
+    return {name: value for name, value in environ.items() if name not in _SCREEN_VARIABLES} | _NO_PROMPTS
 
 
 def _direct_overrides(directory: Path) -> dict[str, str]:
