@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+import shutil
+
 import pytest
 
+from p2pmods.base.concurrency.request_context import FetchPurpose
+from p2pmods.base.concurrency.waiting_clients import client_waits
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.mesh.directory import neighbor_queries
 from p2pmods.protocol.transfer.messages import GetUnsigned, GetVersions, UnsignedReply
+from p2pmods.proxy.fetch.request import FetchRequest
+from p2pmods.proxy.ingest.fetch_result import FetchFailed
+from p2pmods.store.trust.evidence import Source, SourceKind
 from p2pmods.store.trust.manifest import open_manifest
 from tests.mesh.conflict_reports import signed
 from tests.mesh.private_modules import INFO, LIB, fetch_statuses, start, start_author, team_mesh
@@ -45,12 +52,52 @@ async def test_origin_overrules_a_copy_that_was_used_in_an_outage(world, cluster
     assert (await bob.status())["alarms"] == []
 
 
-async def test_version_that_the_origin_lacks_needs_a_go_sum(world, cluster):
+async def test_request_that_may_not_ask_the_git_host_gets_no_unsigned_copy(world, cluster):
     ann = await start_author(world, cluster, "ann")
-    world.upstream.files.clear()
+    bob = await start(cluster, "bob", ann, no_proxy="corp.example")
+    with client_waits(started_at=0), pytest.raises(FetchFailed):
+        await bob.node.fetcher.get(FetchRequest(FileKey(LIB, FileKind.ZIP), purpose=FetchPurpose.UNSOLICITED))
+
+
+@pytest.mark.parametrize("holder", ["ann", "bob", "module cache"])
+async def test_second_content_of_a_moved_tag_is_a_disagreement(world, cluster, holder):
+    ann = await start_author(world, cluster, "ann")
+    bob = await start(cluster, "bob", ann, offline=True)
+    assert await fetch_statuses(ann) == {200}
+    await ann.node.fetcher.wait_committed({LIB.path})
+    world.publish(LIB, b"package lib // moved\n", recorded=False)
+    if holder == "module cache":
+        shutil.rmtree(world.directory / "cache-ann")
+        fill_module_cache(world, world.directory / "cache-ann", LIB)
+    else:
+        ingester = {"ann": ann, "bob": bob}[holder].node.fetcher._ingester
+        source = Source(SourceKind.MODULE_CACHE, str(world.directory), 0.0)
+        await ingester.ingest_pinned(FileKey(LIB, FileKind.ZIP), world.zips[LIB], source)
+    response = await bob.file(LIB, "zip")
+    assert response.status_code == 403
+    assert "differ" in response.text
+
+
+async def test_latest_has_the_commit_time_although_an_older_member_sends_none(world, cluster, monkeypatch):
+    ann = await start_author(world, cluster, "ann")
+    bob = await start(cluster, "bob", ann, offline=True)
+    manifests = team_mesh(bob).manifests
+    ask = manifests.ask_unsigned
+
+    async def ask_older_member_first(module, on_reply, **options):
+        on_reply(ann.node_id, UnsignedReply((), (), b'{"Version":"v1.2.0","Time":"0001-01-01T00:00:00Z"}'))
+        await ask(module, on_reply, **options)
+
+    monkeypatch.setattr(manifests, "ask_unsigned", ask_older_member_first)
+    assert (await bob.get(f"/{LIB.path}/@latest")).content == INFO
+
+
+async def test_commit_time_that_no_member_has_comes_from_the_origin(world, cluster):
+    ann = await start_author(world, cluster, "ann")
+    next((world.directory / "cache-ann").rglob("*.info")).unlink()
     bob = await start(cluster, "bob", ann)
-    assert await fetch_statuses(bob) == {404}
-    assert LIB.version not in (await bob.get(f"/{LIB.path}/@v/list")).text
+    get = await command(bob, go_sum(world, LIB))
+    assert "Time" in (await get(LIB, "info")).json()
 
 
 @pytest.mark.parametrize("obstacle", ["differ", "signers"])

@@ -322,7 +322,8 @@ class Fetcher:
             return remote
         else:
             from_peers = None if self._peers is None else self._peers.fetcher.explain_miss(key)
-            tried += filter(None, [from_peers, search.bucket_error, remote])  # The last one decides.
+            earlier = [error for error in search.errors if error is not remote]
+            tried += filter(None, [from_peers, *earlier, remote])  # The last one decides.
         if key.kind is FileKind.INFO and await self._can_synthesize(request):
             return synthesized_info(key)
         advice = self._team_advice(key, request.h1) or self._go_sum_advice(request, tried[-1])

@@ -14,6 +14,8 @@ fix, and an old answer would hide that behind outdated code.
 
 An old answer never lowers a requirement, and never selects a tag that the host has dropped. A request that cannot
 change which version a command gets is not subject to these rules, so an exact version works if there is a copy.
+
+A refusal in unknown words looks like a failing host. So `run` and `status` show every old answer with its cause.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import TYPE_CHECKING
 
+from p2pmods.base.errors import NotFound
 from p2pmods.proxy.fetch.query_keys import LATEST, LIST, query_of, request_name
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed, failure_verdict
 from p2pmods.sources.upstream.errors import (
@@ -61,7 +64,7 @@ class OldAnswer:
     version: str  # the result of a query, or the newest version in a list
     highest_known: str  # the highest version of the module on this machine, including pseudo-versions
     is_dropped: bool = False  # the upstream's last list no longer had `version`
-    # These two are looked up only after AccessDenied.
+    # These two are looked up only after AccessDenied or NotFound.
     past_access: PastAccess = PastAccess.NOTHING
     is_published: bool = False  # `version` was published or imported, so the upstream may never have had it
 
@@ -69,6 +72,13 @@ class OldAnswer:
     def branch(self) -> str | None:
         """The query, or None if the client has asked for the newest version."""
         return None if self.query_key in (LIST, LATEST) else query_of(self.query_key)
+
+    @property
+    def has_no_origin(self) -> bool:
+        """Whether no host can have a newer version: the upstream is `off`, or the module is only published."""
+        if self.cause.source == "off":
+            return True
+        return isinstance(self.cause, NotFound) and self.is_published and self.past_access is not PastAccess.MODULE
 
 
 def objection_to(old: OldAnswer, upgrades: Upgrades | None, *, is_complete: bool = True) -> FetchFailed | None:

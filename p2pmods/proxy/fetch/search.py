@@ -28,6 +28,7 @@ from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.base.concurrency.waiting_clients import current_waiters, has_waiting_client, until_client_waits
 from p2pmods.base.errors import NotFound, P2pmodsError, Refused, SourceError, StoreError, Unavailable
 from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.semver import is_pseudo_version
 from p2pmods.proxy.fetch.bucket_modules import PlaceholderInfo
 from p2pmods.proxy.fetch.peers.by_hash import LocalByHash
 from p2pmods.proxy.fetch.peers.claim_chain import ClaimChain
@@ -166,8 +167,12 @@ class Search:
         return self._upstream if isinstance(self._upstream, SourceError) else None
 
     @property
-    def bucket_error(self) -> SourceError | None:
-        return self._bucket_error
+    def errors(self) -> list[SourceError]:
+        """The errors that a failed search reports besides its last one."""
+        errors = [self._bucket_error]
+        if isinstance(self._team, Refused):
+            errors += [self.upstream_error, self._team]
+        return [error for error in errors if error is not None]
 
     @property
     def is_from_other_search(self) -> bool:
@@ -258,11 +263,14 @@ class Search:
         try:
             found = await fetch(self.request, contest.received)
             if found is None and key.kind is FileKind.INFO and h1 is not None:
-                # No manifest covers this version. If there is a copy of its go.mod here or on a teammate, get or
-                # synthesize the `.info` file, so that `go` does not wait for a Git host that may be down.
+                # No manifest covers this version. If there is a copy of its go.mod here or on a teammate, use a
+                # teammate's `.info` file, so that `go` does not wait for a Git host that may be down. Without one,
+                # only that host knows the commit time of a tag, which `go get -u` needs.
                 mod = FileKey(key.module, FileKind.MOD)
                 if self._sources.store.pinned.has(mod, h1) or await fetch(replace(self.request, key=mod)):
-                    found = await private_modules.copy_info(mesh, key.module) or synthesized_info(key)
+                    found = await private_modules.copy_info(mesh, key.module)
+                    if found is None and is_pseudo_version(key.module.version):
+                        found = synthesized_info(key)
         except Refused as error:
             self._team = error
             return None if self.upstream_error is None else error  # `origin` reports it, unless it failed too early.
@@ -294,14 +302,10 @@ class Search:
     ) -> SourceOutcome:
         local = self._sources.local_by_hash
         try:
-            return await private_modules.fetch_copy(
-                mesh, self._key, local, with_unsigned=not self._is_not_found, is_last_resort=is_last_resort
-            )
+            return await private_modules.fetch_copy(mesh, self._key, local, is_last_resort=is_last_resort)
         except Refused as error:
-            if self._is_not_found:
-                return None
             self._team = error  # A second attempt at the origin reports it too.
-            return error
+            return None if self._is_not_found else error  # A refusal would keep `go` from trying the parent paths.
 
     async def _unless_redundant(self, ask: Callable[[], Awaitable[SourceOutcome]]) -> SourceOutcome:
         """Call `ask`, but wait for no slow teammate once this search has turned out to be a redundant probe."""

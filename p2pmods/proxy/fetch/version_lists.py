@@ -34,6 +34,7 @@ from p2pmods.base.errors import (
     InvalidPath,
     InvalidVersion,
     MalformedData,
+    NotFound,
     Refused,
     SourceError,
     StoreChanged,
@@ -351,7 +352,7 @@ class VersionLists:
         if not is_decisive:  # The command's other requests have since shown that it is searching for a module.
             return await self._get(path, query_key, request, upgrades, cached_only=False)
         await self._check_old(old, upgrades)
-        return response
+        return replace(response, old=None) if old.has_no_origin else response
 
     async def _check_old(self, old: OldAnswer, upgrades: Upgrades | None) -> None:
         """Raise FetchFailed if the client may not have the old answer."""
@@ -425,10 +426,10 @@ class VersionLists:
         highest = (await trio.to_thread.run_sync(sort_versions, [version, *cached]))[-1]
         is_dropped = bool(await self._history.dropped_tags(path, [version]))
         old = OldAnswer(path, query_key, cause, version, highest, is_dropped)
-        if not isinstance(cause, AccessDenied):
+        if not isinstance(cause, (AccessDenied, NotFound)):
             return old
         access = await self._history.past_access(path, cause.source)
-        if access is PastAccess.NOTHING:
+        if access is PastAccess.NOTHING and isinstance(cause, AccessDenied):
             return old
         is_published = await self._history.is_published(ModuleVersion(path, version), cause.source, access)
         return replace(old, past_access=access, is_published=is_published)
@@ -517,7 +518,7 @@ class VersionLists:
             is_last_resort = is_outage or self._upstream.state.is_down
             found = None
             if self._peers is not None:
-                found = await self._peers.private_modules.versions(path, kind, query, with_unsigned=is_last_resort)
+                found = await self._peers.private_modules.versions(path, kind, query)
             if found is None and self._peers is not None and is_outage:
                 found = await self._peers.fetcher.versions(path, kind, query)
             bucket = next((bucket for bucket in self._buckets if bucket.covers(path)), None)
@@ -638,7 +639,8 @@ class VersionLists:
                 # `go` would wait for the missing zip, although it finds its package in a nested module.
                 raise FetchFailed(request_name(path, query_key), failure_verdict(tried), tried)
             self._newest_listed[path] = known.newest
-        describe = self._format_list if query_key == LIST else partial(self._latest_info, path)
+        latest_info = partial(self._latest_info, path, asks_team=peer_versions is not None)
+        describe = self._format_list if query_key == LIST else latest_info
         is_unreadable = bool(known.readable) and known.newest not in known.readable
         readable = await describe(await trio.to_thread.run_sync(known.up_to_readable)) if is_unreadable else None
         return VersionResponse(await describe(known.versions), SourceKind.STORE, readable=readable)
@@ -647,11 +649,14 @@ class VersionLists:
     async def _format_list(versions: Collection[str]) -> bytes:
         return await trio.to_thread.run_sync(format_list, versions)
 
-    async def _latest_info(self, path: str, versions: Collection[str]) -> bytes:
+    async def _latest_info(self, path: str, versions: Collection[str], *, asks_team: bool) -> bytes:
         """Return the `.info` of the latest of `versions`. `go` requests the real one next if it is not cached."""
         newest = await trio.to_thread.run_sync(latest_of, versions)
         assert newest is not None
         module = ModuleVersion(path, newest)
+        team = self._peers.private_modules if self._peers is not None and asks_team else None
+        if team is not None and (mesh := team.mesh_for(path)) is not None:
+            await team.copy_info(mesh, module)
         with suppress(FetchFailed):
             return await self._fetcher.read(module, FileKind.INFO, cached_only=True)
         return format_info(synthesize_info(module))

@@ -28,7 +28,7 @@ from p2pmods.protocol.transfer.messages import (
 )
 from p2pmods.protocol.wire.sumdb_messages import AskRecord, RecordBundle
 from p2pmods.proxy.fetch.cache_contents import listed_kind
-from p2pmods.proxy.fetch.peers.unsigned_versions import copied_hashes, copied_versions, is_in_manifest
+from p2pmods.proxy.fetch.peers.unsigned_versions import copied_hashes, copied_versions, is_in_manifest, own_hashes
 from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.ingest.fetch_result import FetchFailed
 from p2pmods.store.files.file_proxy import synthesized_info
@@ -118,7 +118,10 @@ class SharedFiles:
         return UnsignedReply(mod_hashes, zip_hashes, info) if mod_hashes or zip_hashes or info else None
 
     async def _unsigned_hashes(self, key: FileKey, *, has_origin: bool) -> tuple[str, ...]:
-        """Return the hashes of the copies from teammates, and of the file that `go` has if it names an origin."""
+        """Return the hashes of the copies from teammates, and of the file that `go` has if it names an origin.
+
+        If this machine has several contents, as after a tag has moved, the result shows that.
+        """
         if is_in_manifest(self._store, key):
             return ()
         hashes: set[str] = set()
@@ -126,6 +129,10 @@ class SharedFiles:
             hashes = await trio.to_thread.run_sync(copied_hashes, self._store, self._policy, key)
             if has_origin and (h1 := (await self._fetcher.get(FetchRequest(key, cached_only=True))).h1):
                 hashes.add(h1)
+        with suppress(StoreError):
+            own = await trio.to_thread.run_sync(own_hashes, self._store, key, self._local_files.module_cache)
+            if len(hashes | own) > 1:
+                hashes |= own
         return tuple(sorted(hashes)[:MAX_UNSIGNED_HASHES])
 
     def is_personal(self, module: ModuleVersion) -> bool:

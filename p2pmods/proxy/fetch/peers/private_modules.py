@@ -1,7 +1,7 @@
 """Downloads private modules from the members of the team that shares their paths.
 
 Private modules are not in the checksum database. A file is accepted if it matches the hash in the client's go.sum or,
-without one, the manifests that teammates have signed. `unsigned_versions.py` covers an outage without either.
+without one, the manifests that teammates have signed. `unsigned_versions.py` covers a version without either.
 """
 
 from __future__ import annotations
@@ -116,17 +116,17 @@ class PrivateModuleFetcher:
         await self._manifests.accept_copy(key, h1)
 
     async def fetch_copy(
-        self, mesh: Mesh, key: FileKey, local: LocalByHash, *, with_unsigned: bool, is_last_resort: bool
+        self, mesh: Mesh, key: FileKey, local: LocalByHash, *, is_last_resort: bool
     ) -> FetchResult | None:
         """Return the file whose hash a copy's manifest lists, from this machine or a teammate. Raises Refused.
 
-        If there is no such manifest, `with_unsigned` allows an unsigned copy.
+        If there is no such manifest, use an unsigned copy. Call this only after the origin has failed.
         """
         signed_key = FileKey(key.module, FileKind.MOD) if key.kind is FileKind.INFO else key
         if (signed := await self._manifests.expected_hash(mesh, signed_key, with_copies=True)) is None:
-            return await self._fetch_unsigned(mesh, key, local, is_last_resort) if with_unsigned else None
+            return await self._fetch_unsigned(mesh, key, local, is_last_resort)
         if key.kind is FileKind.INFO:
-            return synthesized_info(key)
+            return await self.copy_info(mesh, key.module) or synthesized_info(key)
 
         async def accept(spool: Spool, source: Source) -> FetchResult:
             return await self._ingester.ingest_signed(key, spool.content(), source, signed)
@@ -206,19 +206,16 @@ class PrivateModuleFetcher:
         except (MalformedData, SourceError):
             return None
 
-    async def versions(
-        self, path: str, kind: FileKind, query: str | None, *, with_unsigned: bool
-    ) -> list[str] | None:
-        """Return the versions that teammates have and whose `kind` of file is signed, or None if no team shares them.
+    async def versions(self, path: str, kind: FileKind, query: str | None) -> list[str] | None:
+        """Return the versions whose `kind` of file `fetch_copy` would accept, or None if no team shares them.
 
-        Copies count, and this accepts no manifest. `with_unsigned` adds the versions whose unsigned copies agree.
-        See `select_claimed` for `query`.
+        This accepts no manifest. See `select_claimed` for `query`.
         """
         mesh = self.mesh_for(path)
         if mesh is None:
             return None
         await mesh.zip_claims.wait_warmed_up()
-        own = await self._unsigned.copied_versions(path) if with_unsigned else ()
+        own = await self._unsigned.copied_versions(path)
         claimed = await mesh.version_lists.ask(path, sort_versions(own))
         listed = select_claimed(path, claimed, query, self._limits.max_listed_versions)
         usable: list[str] = []
@@ -226,7 +223,7 @@ class PrivateModuleFetcher:
         async def check(key: FileKey) -> None:
             with suppress(Refused):
                 signed = await self._manifests.expected_hash(mesh, key, is_requested=False, with_copies=True)
-                if signed is not None or (with_unsigned and await self._unsigned.agreed_hash(mesh, key)):
+                if signed is not None or await self._unsigned.agreed_hash(mesh, key):
                     usable.append(key.module.version)
 
         with trio.move_on_after(self._limits.version_list_timeout):

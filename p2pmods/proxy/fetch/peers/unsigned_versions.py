@@ -3,10 +3,13 @@
 If `go` downloads a version from Git by itself, no node sees the origin, so the version has no manifest. Teammates
 request its files by the hashes in their go.sum. A command such as `go get` has no such hash, and goes to the origin.
 
-Only if the origin fails does that command rely on the hashes of the copies that members have. These are weaker than a
-manifest, so:
+If the origin does not deliver, for whatever reason, that command relies on the hashes of the members' copies.
+As with signed copies, an exact version then works, and `old_answers.py` decides about any other query. These hashes
+are weaker than a manifest, so `agreed_hash` applies these rules to files and version lists alike:
 
-- They count only if they all agree, and only if the settings would accept any one member's signature.
+- They count only for a request that may ask the origin first.
+- They count only if they all agree, and only if the settings would accept any one member's signature. A machine
+  that has two contents of a version disagrees with itself.
 - They never count for a file that a manifest lists, even if its signer has been removed.
 - They pin nothing. The file is stored under its hash, so the next command asks the origin again.
 """
@@ -18,7 +21,10 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
+from p2pmods.base.concurrency.request_context import current_context
 from p2pmods.base.errors import Refused
+from p2pmods.go.gomod.h1 import h1_digest
+from p2pmods.go.gomod.info import is_placeholder_info
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.proxy.ingest.private_module_verifier import TEAMMATES_SOURCE, USE_GO_SUM
 from p2pmods.store.trust.evidence import SourceKind
@@ -28,10 +34,11 @@ if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.protocol.transfer.messages import UnsignedReply
+    from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
     from p2pmods.store.trust.manifest import Signers
 
-INFO_TIMEOUT: Final = 0.5  # seconds for an `.info`, which `go` can do without
+INFO_TIMEOUT: Final = 2.0  # seconds for an `.info`; a member may have to hash a zip before it responds
 
 
 class UnsignedVersions:
@@ -46,6 +53,8 @@ class UnsignedVersions:
 
         Raises Refused if the copies differ, or if the settings require signatures.
         """
+        if not current_context().purpose.may_use_vcs:
+            return None
         if is_in_manifest(self._store, key):
             return None
         hashes = await trio.to_thread.run_sync(copied_hashes, self._store, mesh.policy, key)
@@ -61,19 +70,21 @@ class UnsignedVersions:
             raise Refused(
                 TEAMMATES_SOURCE,
                 f"the team's copies of {key.module} are unsigned, but the `signers` setting requires signatures",
-                advice="copy its lines from a teammate's go.sum into yours, or try again when its Git host responds",
+                advice="copy its lines from a teammate's go.sum into yours, or get it from its Git host",
             )
+        hashes |= await trio.to_thread.run_sync(own_hashes, self._store, key)
         if len(hashes) > 1:
             listed = " and ".join(sorted(hashes)[:2])
             raise Refused(TEAMMATES_SOURCE, f"the team's copies of {key.module} differ: {listed}", advice=USE_GO_SUM)
         return hashes.pop()
 
     async def missing_info(self, mesh: Mesh, module: ModuleVersion) -> tuple[str, bytes] | None:
-        """Return a trusted member's ID and its unverified `.info`, unless the store has one."""
+        """Return a trusted member's ID and its unverified `.info` with a commit time, unless the store has one."""
         found: list[tuple[str, bytes]] = []
 
         def on_reply(node: str, reply: UnsignedReply) -> bool:
-            if reply.info and self._signers.trusted([node], module.path):
+            has_time = bool(reply.info) and not is_placeholder_info(module, reply.info)
+            if has_time and self._signers.trusted([node], module.path):
                 found.append((node, reply.info))
                 scope.cancel()
             return bool(found)
@@ -97,6 +108,18 @@ def copied_hashes(store: Store, policy: SharingPolicy, key: FileKey) -> set[str]
     """Return the hashes under which members have sent the file to this machine. Blocks."""
     copies = (file for file in store.pinned.files_for(key.module) if file.source.kind is SourceKind.PEER)
     return {file.h1 for file in copies if file.key == key and file.h1 and policy.access.may_sign(file.source.id)}
+
+
+def own_hashes(store: Store, key: FileKey, module_cache: ModuleCache | None = None) -> set[str]:
+    """Return the hashes of the contents that this machine did not get from a peer. Blocks.
+
+    Not all of them came from the origin, so they can contradict a copy, but do not count as one.
+    """
+    files = (*store.rows_for(key), *store.pinned.files_for(key.module))
+    hashes = {file.h1 for file in files if file.key == key and file.source.kind is not SourceKind.PEER}
+    if module_cache is not None:
+        hashes.add(module_cache.read_h1(key))
+    return {h1 for h1 in hashes if h1 is not None and h1_digest(h1) is not None}
 
 
 def copied_versions(store: Store, path: str) -> set[str]:
