@@ -9,6 +9,7 @@ from p2pmods.cli.report.failures import failure_lines, missing_text
 from p2pmods.cli.signals import ALL_TERMINATION_SIGNALS
 from p2pmods.cli.terminal.module_counts import join_with_and
 from p2pmods.cli.terminal.output import FailureLine, duration, first_few, plural, size
+from p2pmods.node.control.outage import OLD_ANSWER_HINT, old_answer_lines
 
 if TYPE_CHECKING:
     from p2pmods.base.reports.sessions import (
@@ -43,6 +44,7 @@ def summary_lines(
     """
     held_back = cooldown_text(report)
     lines = [f"p2pmods: {held_back}"] if held_back else []
+    lines += _old_answer_warnings(report)
     downloads = summary(report, report.get("waited_s"))  # Count only the wait for the node, not compile time.
     if status == 0:
         advice = "" if fresh else " (to ignore Go's module cache, add `--fresh`)"
@@ -56,6 +58,12 @@ def summary_lines(
     else:
         text = "the command failed (no download errors)"
     return [*lines, FailureLine(f"p2pmods: {text}")]
+
+
+def _old_answer_warnings(report: SessionReport) -> list[str]:
+    """Warn of each query that the node answered in place of its host. Older nodes report none."""
+    lines = [f"p2pmods: warning: old answer for {line}" for line in old_answer_lines(report.get("old_answers", []))]
+    return [*lines, f"hint: {OLD_ANSWER_HINT}"] if lines else []
 
 
 def _missing(report: SessionReport) -> list[FailedDownload]:

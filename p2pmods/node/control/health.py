@@ -26,6 +26,7 @@ from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.config.team_document import read_documents
 from p2pmods.config.values import is_loopback_host
 from p2pmods.node.control.outage import (
+    OLD_ANSWER_HINT,
     failed_downloads,
     is_covered,
     old_answer_text,
@@ -469,9 +470,8 @@ def _old_answers(report: StatusReport) -> Iterator[Finding]:
     if answers := recent_old_answers(report):
         last = answers[-1]
         others = f" and {len(answers) - 1} more" if len(answers) > 1 else ""
-        text = f"a command got an old answer for {old_answer_text(last)}{others}: {last['reason']}"
-        advice = "to get any newer version, run the command again when the host responds"
-        yield _symptom(report, notice("downloads", text, advice))
+        text = f"a command got an old answer for {old_answer_text(last)}{others}"
+        yield _symptom(report, notice("downloads", text, OLD_ANSWER_HINT))
 
 
 def _always(_: StatusReport) -> bool:

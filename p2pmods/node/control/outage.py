@@ -14,12 +14,16 @@ from p2pmods.base.errors import printable
 from p2pmods.base.problems import Code
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from p2pmods.base.reports.sessions import OldAnswerReport
     from p2pmods.base.reports.status import FailureReport, StatusReport
 
 RECENT_FAILURE_AGE: Final = 600.0  # Seconds for which a failed download needs attention.
 OLD_ANSWER_AGE: Final = 3600.0  # Seconds for which an old answer to a version query does.
 MAX_NAMES: Final = 5  # hosts or projects on one line
+MAX_REASON_CHARS: Final = 1000
+OLD_ANSWER_HINT: Final = "to get any newer version, check your access to the host, or try again when it responds"
 _OWN_POLICIES: Final = ("cooldown", "denied", "removed")
 _CERTIFICATE_CODES: Final = (Code.CERTIFICATE_DATES, Code.CERTIFICATE_UNTRUSTED)
 
@@ -39,7 +43,15 @@ def recent_old_answers(report: StatusReport) -> list[OldAnswerReport]:
 
 def old_answer_text(answer: OldAnswerReport) -> str:
     query = answer["name"].replace("/@v/list", "@latest")
-    return f"{query} ({answer['version']})"
+    return f"{printable(query)} ({printable(answer['version'])})"
+
+
+def old_answer_lines(answers: Iterable[OldAnswerReport]) -> list[str]:
+    """Name every answer, followed by what its host said. Answers with the same cause share a line."""
+    by_reason: dict[str, set[str]] = {}
+    for answer in answers:
+        by_reason.setdefault(printable(answer["reason"], MAX_REASON_CHARS), set()).add(old_answer_text(answer))
+    return sorted(f"{', '.join(sorted(names))}: {reason}" for reason, names in by_reason.items())
 
 
 def is_covered(report: StatusReport) -> bool:
@@ -53,6 +65,12 @@ def is_covered(report: StatusReport) -> bool:
 
 
 def outage_lines(report: StatusReport) -> list[str]:
+    """Describe any outage, and list the old answers, which a healthy host's refusal can cause too."""
+    old_answers = [f"May be out of date: {line}" for line in old_answer_lines(recent_old_answers(report))]
+    return [*_impact_lines(report), *old_answers]
+
+
+def _impact_lines(report: StatusReport) -> list[str]:
     """Say what is down and which projects still build, or return nothing if there is no outage."""
     hosts = _unreachable_hosts(report)
     if not hosts:
@@ -63,8 +81,6 @@ def outage_lines(report: StatusReport) -> list[str]:
         names = _project_names(ready + unready)
         lists["Can still build"] = [names[directory] for directory in ready]
         lists["Not ready"] = [names[directory] for directory in unready]
-    if is_covered(report):  # Otherwise they have a warning.
-        lists["May be out of date"] = [old_answer_text(answer) for answer in reversed(recent_old_answers(report))]
     return [f"{label}: {_abridged(items)}" for label, items in lists.items() if items]
 
 

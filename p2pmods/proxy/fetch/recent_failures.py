@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.concurrency.backoff import FailureLog
 from p2pmods.base.concurrency.request_context import is_for_guest
 from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.base.util.host_text import without_secrets
 from p2pmods.proxy.fetch.probe_failure_filter import enclosing_infos, find_probes, may_be_probe
 from p2pmods.proxy.fetch.query_keys import request_name
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict
@@ -106,7 +107,8 @@ class RecentFailures:
     def record_old_answer(self, old: OldAnswer) -> OldAnswerReport:
         """Record that a query was answered from the cache, and return that record."""
         name = request_name(old.path, old.query_key)
-        self.old_answers[name] = {"at": self._clock(), "name": name, "version": old.version, "reason": str(old.cause)}
+        reason = without_secrets(str(old.cause))  # A proxy may quote them too.
+        self.old_answers[name] = {"at": self._clock(), "name": name, "version": old.version, "reason": reason}
         return self.old_answers[name]
 
     def forget_old_answer(self, name: str) -> None:

@@ -615,7 +615,8 @@ class VersionControl:
         has_login = self._may_use_credentials if client_env is None else client_env.applies_to(checkout.path)
         private = (await self._read_settings(client_env)).get("GOPRIVATE", "")
         advice = "" if has_login else self._host_guard.login_advice(checkout.path, private)
-        failure = classify_error(text, str(checkout.directory), advice)
+        environ = self._environ if client_env is None else client_env.environ
+        failure = classify_error(text, str(checkout.directory), advice, environ)
         if client_env is not None and has_login and self._host_checker is not None:
             is_healthy = partial(self._host_checker.is_healthy, environ=client_env.environ)
             return await blame_settings(failure, checkout.path, is_healthy)

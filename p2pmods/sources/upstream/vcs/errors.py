@@ -20,6 +20,8 @@ import trio
 
 from p2pmods.base.errors import printable
 from p2pmods.base.suggested_commands import quoted, suggest
+from p2pmods.base.util.host_text import without_escapes, without_middle, without_secrets
+from p2pmods.base.util.redact import redact_urls
 from p2pmods.go.gomod.patterns import PathMatcher, Patterns
 from p2pmods.sources.upstream.errors import (
     AccessDenied,
@@ -130,7 +132,7 @@ async def resolve_host(host: str) -> list[str]:
     return [str(entry[4][0]) for entry in results]
 
 
-_MAX_MESSAGE_CHARS: Final = 400
+_MAX_MESSAGE_CHARS: Final = 800
 
 
 class NeedsNewerGo(UpstreamUnavailable):
@@ -202,13 +204,14 @@ _PATHS_AND_URLS: Final = re.compile(r"(?<!\S)(?!i/o\b)\S*/\S*")  # removed befor
 _SSH_FAILED: Final = "fatal: Could not read from remote repository."  # follows the message of SSH, if it has one
 _NOISE: Final = (
     "go: downloading",
-    "Please make sure",
+    "Please make sure you have the correct access rights",
     "Permission denied, please try again",
     "and the repository exists",
     _SSH_FAILED,
     "Confirm the import path",
     "If this is a private repository, see",
 )
+_DECORATION: Final = re.compile(r"(?:remote:)?[\W_]*")  # an empty line, or the frame of a banner
 # The prefix that `go` puts before a program's output: the module, which the caller already names, and the command.
 _GO_PREFIX: Final = re.compile(
     r"\A(?:go: )?(?:(?:[^\s:]+@|module )[^\s:]+: )?"
@@ -253,18 +256,16 @@ async def blame_settings(
     return BrokenSettings(SOURCE, failure.reason, advice=advice, is_skippable=failure.is_skippable)
 
 
-def classify_error(text: str, directory: str, auth_advice: str = "") -> UpstreamFailed:
+def classify_error(
+    text: str, directory: str, auth_advice: str = "", environ: Mapping[str, str] | None = None
+) -> UpstreamFailed:
     """Return the error for `text`, which is the `Error` field or the stderr of the `go` command.
 
-    The temporary `directory` is removed from the message. If authentication may have failed, the error carries
-    `auth_advice`, which is empty if the user's credentials were in use.
+    The temporary `directory` is removed from the message, and so are credentials, including those in `environ`. If
+    authentication may have failed, the error carries `auth_advice`, which is empty if the user's own were in use.
     """
-    text = _IN_DIRECTORY.sub("", text.replace(directory, "…"))
-    lines = [line.strip() for line in _GO_PREFIX.sub("", text).split("\n")]
-    summary = "; ".join(line for line in dict.fromkeys(lines) if line and not line.startswith(_NOISE))
-    if not summary and _SSH_FAILED in lines:
-        summary = _SSH_FAILED
-    message = printable(summary, _MAX_MESSAGE_CHARS) or "the `go` command failed with no error message"
+    text = _IN_DIRECTORY.sub("", without_escapes(text).replace(directory, "…"))
+    message = _summarize(text, environ) or "the `go` command failed with no error message"
     if _NO_GIT.search(text):
         message = f"git is not installed: {message}"
     advice = auth_advice if _AUTH_FAILURE.search(text) else ""
@@ -283,6 +284,23 @@ def classify_error(text: str, directory: str, auth_advice: str = "") -> Upstream
     return kind(SOURCE, message, advice=advice, is_skippable=is_skippable)
 
 
+def _summarize(text: str, environ: Mapping[str, str] | None) -> str:
+    """Return the lines of `text` that say something, as one line that is safe to print."""
+    output = _GO_PREFIX.sub("", text)
+    if _quotes_others(text):  # The messages of `go` itself have no secrets, and need their commit hashes.
+        output = without_secrets(output, environ)
+    lines = dict.fromkeys(" ".join(line.split()) for line in redact_urls(output).splitlines())
+    summary = "; ".join(line for line in lines if not (line.startswith(_NOISE) or _DECORATION.fullmatch(line)))
+    if not summary and _SSH_FAILED in lines:
+        summary = _SSH_FAILED
+    return printable(without_middle(summary, _MAX_MESSAGE_CHARS), _MAX_MESSAGE_CHARS)
+
+
+def _quotes_others(text: str) -> bool:
+    """Return whether a message of `go` includes the output of a program or the response of a host."""
+    return _PROGRAM_FAILURE.search(text) is not None or "server response:" in text
+
+
 def _error_class(text: str) -> type[UpstreamFailed]:
     if go_get := _GO_GET_FAILURE.search(text):
         if not go_get["status"] and "dial tcp: lookup " in text:
@@ -294,7 +312,7 @@ def _error_class(text: str) -> type[UpstreamFailed]:
             return _REFUSALS[go_get["status"]]
         if go_get["status"] or re.search(r"read: connection reset|unexpected EOF", text):
             return UpstreamUnavailable
-    if not _PROGRAM_FAILURE.search(text) and "server response:" not in text:
+    if not _quotes_others(text):
         for kind, pattern in _VERDICTS:
             if pattern.search(text):
                 return kind

@@ -310,7 +310,7 @@ def test_a_covered_outage_says_what_is_down_and_what_still_builds() -> None:
         "p2pmods is covering an outage.",
         "Unreachable: proxy.example",
         "Can still build: web, /a/api, /b/api",
-        "May be out of date: example.com/a@latest (v1.0.0)",
+        "May be out of date: example.com/a@latest (v1.0.0): timeout",
     ]
     assert "Not ready: cli" in summary(in_outage(projects=projects_of(["/web"], ["/cli"])))
 
