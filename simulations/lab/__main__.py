@@ -276,9 +276,9 @@ def _day(options: argparse.Namespace, base: Path) -> int:
     plan = day_runner.make_plan(base / "programs", catalog, _go(), options.steps, options.checkout, options.older)
     parts = _chosen(options.only, {name: name for name in ("twin", "outage")})
     plan = replace(plan, episodes=plan.episodes if "twin" in parts else (), has_outage="outage" in parts)
-    if options.tasks:
-        plan = replace(plan, tasks=_chosen(options.tasks, {name: name for name in day_runner.task_names()}))
     plan = replace(plan, via=Via(options.private_via))
+    if options.tasks:
+        plan = replace(plan, tasks=_chosen(options.tasks, {name: name for name in day_runner.task_names(plan.via)}))
     days = []
     for day in day_runner.run_days(plan, base, range(options.seed, options.seed + options.days), options.jobs):
         print(day.describe(), flush=True)

@@ -6,7 +6,8 @@ commits that members first build during the outage.
 
 `twin.py` runs one member's commands with `go` alone too, and `twin_rules.py` compares the results. `troubled_work.py`
 gives that member more work, with the repositories of `monorepo.py` and the faults of `trouble.py`. `mishaps.py` adds
-typos, expired logins and the like, with the repositories of `library.py`.
+typos, expired logins and the like, with the repositories of `library.py`. `cache_work.py` adds moved tags, hotfixes
+and deleted caches.
 
 `company.py` has the private paths. `laptop.py`, `logins.py` and `toolchain.py` have a machine's user and its Go.
 """

@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 
     from simulations.lab.netns import Host
 
+P2PMODS: Final = shlex.join(python("-m", "p2pmods"))  # The command in a shell line.
+MODULE_CACHE: Final = "go/pkg/mod"  # In the home directory.
 _USER_ID: Final = 31000  # Unusual, so that no directory or service of a real user is mistaken for this user's.
 
 
@@ -51,7 +53,7 @@ class StockLaptop(Workstation):
 def under_run(line: str) -> str:
     """Return the shell line that runs a `go` command, which may begin with variables, under `p2pmods run`."""
     command = line if line.startswith("go ") else f"env {line}"
-    return f"{shlex.join(python('-m', 'p2pmods'))} run -- {command}"
+    return f"{P2PMODS} run -- {command}"
 
 
 def _open_user_namespace() -> int:

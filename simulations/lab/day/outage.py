@@ -2,6 +2,7 @@
 
 Most run in a new directory and with an empty module cache. On the git route, those that need a private module
 run under `p2pmods run`. Fetched commits and ready projects must work there without it, from the member's own cache.
+After a clean, that takes `p2pmods get .`.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from typing import TYPE_CHECKING, Final
 
 from simulations.lab.day.benefit import BASELINE, NEW, OWN, Benefit, reported_counts
 from simulations.lab.day.company import Via, is_for_other_proxy, mentions_private
-from simulations.lab.day.laptop import under_run
+from simulations.lab.day.laptop import MODULE_CACHE, P2PMODS, under_run
 from simulations.lab.day.results import PRIVACY, Result
 from simulations.lab.day.site import Place
 from simulations.lab.day.twin import KEPT_CACHE, keep_downloads
@@ -40,18 +41,18 @@ ON_MEMBER: Final = "node route, plain `go`"
 PUBLIC_ON_GIT: Final = "git route, plain `go`"
 WITH_RUN: Final = "git route, `p2pmods run`"
 FETCHED: Final = {via: f"{via} route, fetched commit, plain `go`" for via in Via}
-MEMBER_CHECKS: Final = (*FETCHED.values(), PUBLIC_ON_GIT, WITH_RUN, ON_MEMBER)
+AFTER_GET: Final = "git route, clean, `p2pmods get .`, plain `go`"
+MEMBER_CHECKS: Final = (*FETCHED.values(), AFTER_GET, PUBLIC_ON_GIT, WITH_RUN, ON_MEMBER)
 IN_CI: Final = "in a CI job"
 READY: Final = "reported as ready"
 COPIES: Final = "reported copies"
 MIXED: Final = "copied between versions"
 ADVICE: Final = "`status` recommends `run`"
-_MODULE_CACHE: Final = "go/pkg/mod"  # In the home directory.
-_REPORTED_CACHE: Final = "reported-modules"  # A copy of it from the moment of the reports, which no node adds to.
+_REPORTED_CACHE: Final = "reported-modules"  # A copy of Go's module cache from the moment of the reports.
 _COMMANDS_PER_JOB: Final = 10  # Starting a job costs as much CPU time as this many commands.
 _COUNTING_DELAY: Final = 2.0  # Seconds within which a node counts a command that has exited.
 _TIMED_OUT: Final = 124  # The exit status of `timeout`.
-_ADVICE: Final = re.compile(r"fetched commits.*p2pmods run\b")
+_ADVICE: Final = re.compile(r"working tree.*p2pmods run\b")
 _PROJECT_ROW: Final = re.compile(r"^(/\S+) {2,}(\S.*?) {2,}([0-9]*)", re.MULTILINE)
 
 
@@ -88,12 +89,20 @@ class Outage:
 
     def build_fetched(self, commit: FetchedCommit) -> None:
         """Merge a commit in the member's own clone, and at once use it with plain `go` and the usual module cache."""
-        member, via = commit.consumer, self._site.via
-        member.shell("git merge -q --ff-only", commit.clone)
-        for line in commit.lines:
+        commit.consumer.shell("git merge -q --ff-only", commit.clone)
+        self._use_commit(FETCHED[self._site.via[commit.consumer]], commit, commit.lines)
+
+    def build_after_clean(self, commit: FetchedCommit) -> None:
+        """Clean Go's module cache, and use a merged commit with plain `go` again after `p2pmods get .`."""
+        self._day.shell(commit.consumer, commit.clone, "go clean -modcache")
+        self._use_commit(AFTER_GET, commit, [f"{P2PMODS} get .", *commit.lines])
+
+    def _use_commit(self, check: str, commit: FetchedCommit, lines: Sequence[str]) -> None:
+        kind = f"author on the {self._site.via[commit.author]} route"
+        for line in lines:
             subject = f"`{line}` ({commit.author.name}'s commit in {commit.clone.name})"
-            attempt = partial(_attempt_in_clone, member, commit.clone, line)
-            self._measure(FETCHED[via[member]], f"author on the {via[commit.author]} route", member, subject, attempt)
+            attempt = partial(_attempt_in_clone, commit.consumer, commit.clone, line)
+            self._measure(check, kind, commit.consumer, subject, attempt)
 
     def save_claims(self) -> None:
         """Note what `projects` and `status` report, and save every machine's disk as it is at that moment.
@@ -164,7 +173,7 @@ class Outage:
             member.host.kill_processes()
             member.directory.rename(member.directory.with_name(f"{member.name}-during-outage"))
             _saved_disk(member).rename(member.directory)
-            cache = member.directory / _MODULE_CACHE
+            cache = member.directory / MODULE_CACHE
             if self._site.via[member] is Via.GIT and cache.exists():
                 shutil.copytree(cache, member.directory / _REPORTED_CACHE)
             member.p2pmods("start")
@@ -175,7 +184,7 @@ class Outage:
             for directory, line in builds.items():
                 if line == self._day.build_line and member.succeeds("check", directory=directory):
                     command = Command("project", line, self._day.snapshot(directory))
-                    failure = self._build_ready(member, command, _MODULE_CACHE)
+                    failure = self._build_ready(member, command, MODULE_CACHE)
                     self.results.append(Result(READY, "check", member.name, directory.name, failure))
         for claim in self._claims:
             name, subject = claim.member.name, f"{claim.directory.name}$ {claim.command.line}"

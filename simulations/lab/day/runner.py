@@ -2,7 +2,7 @@
 
 A day has four parts: random work, a pause in which everyone is online, a little more work, and the outage. A command
 must work during the outage if its member ran it before the pause or is still online. The random work includes
-the episodes of `troubled_work.py` and `mishaps.py`.
+the episodes of `troubled_work.py` and `mishaps.py`, and on the git route those of `cache_work.py`.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final
 from simulations.bench.children import BenchFailed
 from simulations.bench.workspace import ROOT
 from simulations.lab.day.benefit import Benefit, describe_benefits
+from simulations.lab.day.cache_work import CacheTask, CacheWork, random_cache_tasks
 from simulations.lab.day.company import Conventions, Via
 from simulations.lab.day.fetched_commits import choose_authors, share_commit
 from simulations.lab.day.mishaps import Mishap, Mishaps, random_mishaps
@@ -39,7 +40,7 @@ from simulations.lab.day.twin_rules import (
     judge,
     judge_coverage,
 )
-from simulations.lab.day.work import Workday
+from simulations.lab.day.work import COPY_TIME, Workday
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -49,7 +50,8 @@ if TYPE_CHECKING:
     from simulations.lab.day.site import Site
     from simulations.lab.day.twin import Comparison
 
-COPY_TIME: Final = 120.0  # Seconds for which everyone is online after the day's work.
+    AnyEpisode = Episode | Mishap | CacheTask
+
 STEPS: Final = 17  # Enough for each kind of work to come up.
 FIRST_WAIT_TARGET: Final = 5.0  # Seconds that a member's first command may wait for dead hosts.
 LATER_WAIT_TARGET: Final = 1.0
@@ -70,7 +72,7 @@ class Plan:
     programs: Programs
     steps: int
     has_older: bool
-    episodes: Sequence[Episode | Mishap] | None = None
+    episodes: Sequence[AnyEpisode] | None = None
     tasks: Sequence[str] = ()
     has_outage: bool = True
     via: Via = Via.NODE
@@ -128,7 +130,7 @@ def run_day(plan: Plan, base: Path, seed: int) -> Day:
         day = Workday(site, plan.catalog, rng, has_vpn=not plan.has_older)
         outage = Outage(site, day)
         try:
-            outage.results.append(_work(plan, site, day, random.Random(f"trouble {seed}")))
+            _work(plan, site, day, random.Random(f"trouble {seed}"), outage.results)
             if plan.episodes is None and not plan.tasks:
                 outage.results += judge_coverage(day.comparisons)
             if plan.has_outage:
@@ -148,25 +150,30 @@ def _on_git_route(plan: Plan, seed: int) -> list[str]:
     return [TWINNED, teammates[seed % len(teammates)]]
 
 
-def task_names() -> list[str]:
-    return sorted({episode.task.__name__ for episode in _choose_episodes(random.Random(0))})
+def task_names(via: Via) -> list[str]:
+    return sorted({episode.task.__name__ for episode in _choose_episodes(random.Random(0), via)})
 
 
-def _choose_episodes(rng: random.Random, tasks: Sequence[str] = ()) -> list[Episode | Mishap]:
-    episodes: list[Episode | Mishap] = [*random_episodes(rng), *random_mishaps(rng)]
+def _choose_episodes(rng: random.Random, via: Via, tasks: Sequence[str] = ()) -> list[AnyEpisode]:
+    episodes: list[AnyEpisode] = [*random_episodes(rng), *random_mishaps(rng)]
+    if via is Via.GIT:
+        episodes += random_cache_tasks(rng)
     rng.shuffle(episodes)
     return [episode for episode in episodes if not tasks or episode.task.__name__ in tasks]
 
 
-def _work(plan: Plan, site: Site, day: Workday, rng: random.Random) -> Result:
+def _work(plan: Plan, site: Site, day: Workday, rng: random.Random, results: list[Result]) -> None:
     """Alternate between the team's work and the episodes. Check all traffic so far, also that between commands."""
     troubled = TroubledWork(site, day, plan.catalog, rng)
     mishaps = Mishaps(site, day, plan.catalog, rng)
-    episodes = _choose_episodes(rng, plan.tasks) if plan.episodes is None else list(plan.episodes)
+    cache_work = CacheWork(site, day, plan.catalog, rng, results)
+    episodes = _choose_episodes(rng, plan.via, plan.tasks) if plan.episodes is None else list(plan.episodes)
 
-    def play(episode: Episode | Mishap) -> None:
+    def play(episode: AnyEpisode) -> None:
         if isinstance(episode, Mishap):
             episode.task(mishaps, episode.route)
+        elif isinstance(episode, CacheTask):
+            cache_work.play(episode)
         else:
             troubled.play(episode)
 
@@ -183,12 +190,13 @@ def _work(plan: Plan, site: Site, day: Workday, rng: random.Random) -> Result:
     commands = max(len(day.comparisons), plan.steps)
     clones = sum(result.exception == OWN_CLONE for result in judge(day.comparisons))
     excess = excess_bytes(sent[site.twinned.name], sent[site.twin.name], commands, clones)
-    return Result(TRAFFIC, "whole day", site.twinned.name, "the whole day", excess)
+    results.append(Result(TRAFFIC, "whole day", site.twinned.name, "the whole day", excess))
 
 
 def _run_outage(plan: Plan, site: Site, day: Workday, outage: Outage, rng: random.Random) -> None:
     authors = choose_authors(site, rng)
     commits = [commit for author in authors for commit in share_commit(site, day, author, rng)]
+    day.install_private_tool(next(author for author in authors if site.via[author] is plan.via))
     day.note("everyone", f"is online for {COPY_TIME:.0f} s")
     time.sleep(COPY_TIME)
     copied = len(day.runs)
@@ -200,12 +208,15 @@ def _run_outage(plan: Plan, site: Site, day: Workday, outage: Outage, rng: rando
         site.servers.start(trouble)
     for member in rng.sample(authors, rng.choice([0, 1, 1, 1, 2])):  # Each route keeps a member who is no author.
         day.go_to(member, Place.OFFLINE)
+    commits = [commit for commit in commits if commit.consumer in site.online()]
     for commit in commits:
-        if commit.consumer in site.online():
-            outage.build_fetched(commit)
+        outage.build_fetched(commit)
     for member in rng.sample(site.online(), rng.randint(0, len(site.online()))):
         day.clean(member)
     outage.save_claims()
+    for commit in commits:
+        if site.via[commit.consumer] is Via.GIT:
+            outage.build_after_clean(commit)
 
     due = [*day.runs[:copied], *(run for run in day.runs[copied:] if run.member in site.online())]
     runs = list({(run.command.line, run.command.source): run for run in reversed(due)}.values())

@@ -14,7 +14,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
 from simulations.lab.day.company import Via
-from simulations.lab.day.laptop import under_run
+from simulations.lab.day.laptop import MODULE_CACHE, under_run
 from simulations.lab.day.trouble import Kind
 
 if TYPE_CHECKING:
@@ -173,7 +173,7 @@ def compare(site: Site, step: int, jobs: Sequence[Job], trouble: Trouble, detour
 
 def keep_downloads(twin: Workstation) -> None:
     """Add the downloads in the twin's module cache to KEPT_CACHE."""
-    downloads = twin.directory / "go/pkg/mod/cache/download"
+    downloads = twin.directory / MODULE_CACHE / "cache/download"
     if downloads.exists():
         shutil.copytree(downloads, twin.directory / KEPT_CACHE / "cache/download", dirs_exist_ok=True)
 
@@ -209,4 +209,5 @@ def _run(machine: Workstation, directory: Path, job: Job, trouble: Trouble) -> O
 
 def _module_files(directory: Path) -> dict[str, str]:
     files = [file for file in sorted(directory.rglob("*")) if file.suffix in _MODULE_FILES]
-    return {str(file.relative_to(directory)): file.read_text() for file in files}
+    texts = {str(file.relative_to(directory)): file.read_text() for file in files}
+    return {name: text for name, text in texts.items() if not name.startswith(".")}  # `go` ignores those too.

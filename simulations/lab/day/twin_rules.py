@@ -42,9 +42,8 @@ STOPPED: Final = "the only proxy is a stopped node"
 LEAKED: Final = "`go` sends private paths to an overridden GOPROXY"
 DEFERRED_CLONE: Final = "the member made a clone later than the twin"
 OWN_CLONE: Final = "the node has its own clone of a repository"
-DOUBLE_FETCH: Final = "Git sent a history twice to a new clone, after the node had refilled Go's cache"
 _FIXED_BY_GONOPROXY: Final = (SLASH, REPLACED, NESTED, PATCH, STOPPED, LEAKED)
-EXCEPTIONS: Final = (*SILENT.values(), *_FIXED_BY_GONOPROXY, DEFERRED_CLONE, OWN_CLONE, DOUBLE_FETCH)
+EXCEPTIONS: Final = (*SILENT.values(), *_FIXED_BY_GONOPROXY, DEFERRED_CLONE, OWN_CLONE)
 # The error with which a case may fail on the node route, and the exception for it.
 _KNOWN_ERRORS: Final = {
     Case.TAGGED_TOGETHER: (re.compile(r"module (\S+)@\S+ found, but does not contain package \1/"), NESTED),
@@ -68,6 +67,7 @@ REFUSALS: Final = {
     "repository": re.compile(r"Repository not found|unrecognized import path"),
     "revision": re.compile(r"unknown revision \S+|no matching versions"),
     "package": re.compile(r"does not contain package \S+"),
+    "checksum": re.compile(r"checksum mismatch|downloaded: h1:\S+"),
     "other": re.compile(r"fatal: .*"),
 }
 _OUTAGE_REPORT: Final = re.compile(r": 5[0-9][0-9] [A-Z]|temporarily unavailable")
@@ -199,17 +199,14 @@ def _judge_retries(comparisons: Sequence[Comparison]) -> Iterator[Result]:
 
 
 def _judge_traffic(comparisons: Sequence[Comparison]) -> Iterator[Result]:
-    """If only the twin has downloaded a repository's history, the member may do so once before the next clean.
+    """Compare the bytes from the Git host. Only the node route has exceptions.
 
-    On the node route, `go` and the node do not share clones. The member may therefore download each history once more
-    in the day, and for a detour to Git.
-
-    On the git route, the node refills Go's cache after a clean, so `go` makes no shallow fetch of those versions.
-    If it then needs the history, it gets that once with their tags, and again with `git fetch --unshallow`.
+    There, if only the twin has downloaded a repository's history, the member may do so once before the next clean.
+    Because `go` and the node do not share clones, the member may also download each history once more in the day, and
+    for a detour to Git.
     """
     spare_clones = set(LARGE_REPOSITORIES.values())
     saved: dict[str, int] = {}
-    refilled: set[str] = set()
     for comparison in comparisons:
         member, twin, pairs = comparison.member_bytes, comparison.twin_bytes, comparison.pairs
         repository = _large_repository(pairs[0])
@@ -217,20 +214,15 @@ def _judge_traffic(comparisons: Sequence[Comparison]) -> Iterator[Result]:
         exception = ""
         if pairs[0].line == "go clean -modcache":
             saved.clear()
-            refilled = set(LARGE_REPOSITORIES.values()) if comparison.via is Via.GIT else set()
-        elif member >= _HISTORY_BYTES:
+        elif member >= _HISTORY_BYTES and comparison.via is Via.NODE:
             credit = saved.pop(repository, 0)
             if failure and not excess_bytes(member, twin + credit, len(pairs)):
                 failure, exception = "", DEFERRED_CLONE
-            elif failure and comparison.via is Via.NODE and (comparison.detour or repository in spare_clones):
+            elif failure and (comparison.detour or repository in spare_clones):
                 if not comparison.detour:
                     spare_clones.remove(repository)
                 failure = excess_bytes(member, twin + credit, len(pairs), clones=1)
                 exception = "" if failure else OWN_CLONE
-            elif failure and repository in refilled and twin + credit >= _HISTORY_BYTES:
-                failure = excess_bytes(member, twin + credit, len(pairs), clones=1)
-                exception = "" if failure else DOUBLE_FETCH
-            refilled.discard(repository)
         elif twin >= _HISTORY_BYTES:
             saved[repository] = twin - member
         yield Result(TRAFFIC, "commands", TWINNED, _subject(comparison), failure, exception=exception)

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed
 from simulations.lab.day.catalog import GO_LINE, VERSIONS, Package, go_mod, go_source
-from simulations.lab.day.company import ON_GITHUB, OWNERS, Via
+from simulations.lab.day.company import ON_GITHUB, OWNERS, ROUTES, Via
 from simulations.lab.day.laptop import under_run
-from simulations.lab.day.library import host_public_libraries
+from simulations.lab.day.library import Library, host_public_libraries
 from simulations.lab.day.site import Place
 from simulations.lab.day.trouble import NO_TROUBLE, Kind, Trouble
 from simulations.lab.day.twin import Comparison, Detour, Job, Promise, compare, restore_module_files
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
     Action = Callable[[Workstation], None]
 
+COPY_TIME: Final = 120.0  # Seconds that online members get to copy a module.
 RECONNECT_TIME: Final = 30.0  # Seconds that a machine gets to find its team after it has moved.
 RELEASES: Final = 3  # The number of newest release tags that must build.
 _REPOSITORIES: Final = ("api", "web")
@@ -228,6 +229,19 @@ class Workday:
     def run_tool(self, member: Workstation) -> None:
         verb = self._rng.choice(["run", "install"])
         self.go(member, self._directory(member, "empty"), "tool", f"go {verb} -n {self._tool()}")
+
+    def install_private_tool(self, member: Workstation) -> None:
+        """Install a new private tool with a private dependency. No go.sum lists either of them."""
+        routes = self._rng.sample(ROUTES, 2)
+        tool, library = (Library(self._site.repositories, self.name(f"{route}tool")) for route in routes)
+        version = VERSIONS[0]
+        library.release(version)
+        requirements = f"{go_mod(tool.path)}require {library.path} {version}\n"
+        tool.commit({"go.mod": requirements.encode(), "main.go": go_source("main", library.path).encode()}, version)
+        directory = self._directory(member, "empty")
+        argument = f"{tool.path}@{self._rng.choice(['latest', version])}"
+        self.shell(member, directory, f"go install {argument}")
+        self._record(member, directory, "private tool", f"go install -n {argument}")
 
     def try_module(self, member: Workstation) -> None:
         """Use a public and a private package in a new module outside Git."""

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from simulations.lab.day.cache_work import ARRIVES, STAYS_DELETED, CacheTask, CacheWork
 from simulations.lab.day.catalog import synthetic_catalog
 from simulations.lab.day.company import GITHUB_SSH, SELF_HOSTED_HTTPS, SELF_HOSTED_SSH, Via
 from simulations.lab.day.mishaps import Mishap, Mishaps
@@ -57,6 +58,8 @@ GIT_ROUTE_EPISODES = (
     Mishap(Mishaps.get_tagged_together),
     Mishap(Mishaps.upgrade_to_patch),
     Mishap(Mishaps.override_goproxy),
+    CacheTask(CacheWork.move_tag_and_clean),
+    CacheTask(CacheWork.upgrade_hotfix_after_fetch),
 )
 
 pytestmark = [
@@ -77,7 +80,8 @@ def test_commands_of_a_working_day_work_during_an_outage_on_both_routes(tmp_path
     plan = make_plan(tmp_path / "programs", synthetic_catalog(tmp_path / "catalog", GO), GO, STEPS)
     day = run_day(replace(plan, episodes=GIT_ROUTE_EPISODES, via=Via.GIT), tmp_path, SEED)
     assert not day.failures, day.describe()
-    assert {*MEMBER_CHECKS, IN_CI, READY, COPIES, ADVICE} <= {result.check for result in day.results}
+    checks = {result.check for result in day.results}
+    assert checks >= {*MEMBER_CHECKS, IN_CI, READY, COPIES, ADVICE, STAYS_DELETED, ARRIVES}
     for check in FETCHED.values():
         authors = {result.kind for result in day.results if result.check == check}
         assert len(authors) == len(Via)
@@ -97,7 +101,8 @@ def test_a_member_gets_the_same_results_as_go_alone(tmp_path: Path) -> None:
     assert {result.check for result in day.failures} <= {RETRY}, day.describe()  # That check measures time.
     survived = {result.kind for result in day.results if result.check == SAME}
     assert survived >= {Kind.NONE, Kind.SLOW_LOOKUPS, Kind.SLOW_GIT, Kind.GAP}
-    assert {result.kind for result in day.results if result.check == SAME_CAUSE} == REFUSALS.keys() - {"other"}
+    refusals = {result.kind for result in day.results if result.check == SAME_CAUSE}
+    assert refusals == REFUSALS.keys() - {"checksum", "other"}
     assert {COPY, REJECTIONS, WORKAROUND} <= {result.check for result in day.results}
 
     twin = [(it.trouble.kind, pair.twin) for it in day.comparisons for pair in it.pairs]

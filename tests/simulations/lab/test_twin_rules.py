@@ -39,6 +39,7 @@ from simulations.lab.day.twin_rules import (
 
 LIB = LARGE_REPOSITORIES[GITHUB_HTTPS]
 NO_BRANCH = "unknown revision master"
+MISMATCH = "checksum mismatch\n\tdownloaded: h1:"
 OLDER, CURRENT, NEWER = "v1.9.0", "v1.10.0", "v1.11.0"
 FAILS = ""
 LONG_GAP = Trouble(Kind.GAP, 15)
@@ -193,10 +194,21 @@ def test_a_member_has_one_spare_clone_and_may_make_up_for_one_until_the_next_cle
     assert [number for number, result in enumerate(results) if result.failure] == [4, 7]
 
 
-def test_on_the_git_route_only_the_first_history_after_a_clean_may_arrive_twice() -> None:
+def test_on_the_git_route_a_clean_permits_no_later_or_larger_clone() -> None:
     update = replace(get("main", NEWER, NEWER), via=Via.GIT)
-    doubles = replace(update, twin_bytes=21_000_000, member_bytes=42_000_000)
-    triples = replace(doubles, member_bytes=63_000_000)
+    saves = replace(update, twin_bytes=21_000_000)
+    spends = replace(update, member_bytes=21_000_000)
+    doubles = replace(saves, member_bytes=42_000_000)
     cleans = replace(update, pairs=[replace(update.pairs[0], line="go clean -modcache")])
-    results = [it for it in judge([doubles, cleans, doubles, doubles, cleans, triples]) if it.check == TRAFFIC]
-    assert [number for number, result in enumerate(results) if result.failure] == [0, 3, 5]
+    results = [it for it in judge([cleans, doubles, cleans, saves, spends]) if it.check == TRAFFIC]
+    assert [number for number, result in enumerate(results) if result.failure] == [1, 4]
+
+
+@pytest.mark.parametrize(
+    ("error", "broken"), [(f"{MISMATCH}new", []), (f"{MISMATCH}other", [SAME_CAUSE]), ("", [SAME_CAUSE])]
+)
+def test_a_member_must_notice_a_moved_tag_as_the_twin_does(error: str, broken: list[str]) -> None:
+    comparison = replace(refused(error), via=Via.GIT)
+    (pair,) = comparison.pairs
+    moved = replace(pair, twin=replace(pair.twin, output=f"{MISMATCH}new"))
+    assert broken_rules(replace(comparison, pairs=[moved])) == broken
