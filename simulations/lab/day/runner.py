@@ -33,6 +33,7 @@ from simulations.lab.day.troubled_work import Episode, TroubledWork, random_epis
 from simulations.lab.day.twin import Case
 from simulations.lab.day.twin_rules import (
     EXCEPTIONS,
+    FETCH_ORDER,
     OWN_CLONE,
     TRAFFIC,
     count_cases,
@@ -188,7 +189,7 @@ def _work(plan: Plan, site: Site, day: Workday, rng: random.Random, results: lis
     mishaps.finish()
     sent = site.servers.git_bytes()
     commands = max(len(day.comparisons), plan.steps)
-    clones = sum(result.exception == OWN_CLONE for result in judge(day.comparisons))
+    clones = sum(result.exception in (OWN_CLONE, FETCH_ORDER) for result in judge(day.comparisons))
     excess = excess_bytes(sent[site.twinned.name], sent[site.twin.name], commands, clones)
     results.append(Result(TRAFFIC, "whole day", site.twinned.name, "the whole day", excess))
 

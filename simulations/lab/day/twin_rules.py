@@ -13,7 +13,7 @@ from simulations.lab.day.company import LARGE_REPOSITORIES, OWNERS, Via, is_for_
 from simulations.lab.day.monorepo import HISTORY_MB
 from simulations.lab.day.results import PRIVACY, Result
 from simulations.lab.day.site import TWINNED
-from simulations.lab.day.trouble import Kind, Server
+from simulations.lab.day.trouble import OUTAGES, Kind, Server
 from simulations.lab.day.twin import Case, Detour
 
 if TYPE_CHECKING:
@@ -42,8 +42,9 @@ STOPPED: Final = "the only proxy is a stopped node"
 LEAKED: Final = "`go` sends private paths to an overridden GOPROXY"
 DEFERRED_CLONE: Final = "the member made a clone later than the twin"
 OWN_CLONE: Final = "the node has its own clone of a repository"
+FETCH_ORDER: Final = "`go` fetched tags in an order that makes Git send a history twice"
 _FIXED_BY_GONOPROXY: Final = (SLASH, REPLACED, NESTED, PATCH, STOPPED, LEAKED)
-EXCEPTIONS: Final = (*SILENT.values(), *_FIXED_BY_GONOPROXY, DEFERRED_CLONE, OWN_CLONE)
+EXCEPTIONS: Final = (*SILENT.values(), *_FIXED_BY_GONOPROXY, DEFERRED_CLONE, OWN_CLONE, FETCH_ORDER)
 # The error with which a case may fail on the node route, and the exception for it.
 _KNOWN_ERRORS: Final = {
     Case.TAGGED_TOGETHER: (re.compile(r"module (\S+)@\S+ found, but does not contain package \1/"), NESTED),
@@ -51,6 +52,7 @@ _KNOWN_ERRORS: Final = {
     Case.STOPPED_NODE: (re.compile(r"127\.0\.0\.1:[0-9]+: connect: connection refused"), STOPPED),
 }
 _PLACEHOLDER: Final = "v0.0.0-00010101000000-000000000000"  # `go` gives it to a replaced module without versions.
+_CLEAN: Final = "go clean -modcache"
 _HISTORY_BYTES: Final = HISTORY_MB * 1_000_000
 _MAX_BYTES_FACTOR: Final = 1.2
 _MAX_EXTRA_BYTES: Final = 100_000
@@ -81,7 +83,8 @@ def judge(comparisons: Sequence[Comparison]) -> Iterator[Result]:
         yield from _judge_rejections(comparison)
         yield _judge_privacy(comparison)
     yield from _judge_retries(comparisons)
-    yield from _judge_traffic(comparisons)
+    yield from _judge_git_traffic([it for it in comparisons if it.via is Via.GIT])
+    yield from _judge_node_traffic([it for it in comparisons if it.via is Via.NODE])
 
 
 def judge_coverage(comparisons: Sequence[Comparison]) -> Iterator[Result]:
@@ -198,11 +201,36 @@ def _judge_retries(comparisons: Sequence[Comparison]) -> Iterator[Result]:
             yield Result(RETRY, interrupted.trouble.server, TWINNED, _subject(retry), _times(pair) if is_late else "")
 
 
-def _judge_traffic(comparisons: Sequence[Comparison]) -> Iterator[Result]:
-    """Compare the bytes from the Git host. Only the node route has exceptions.
+def _judge_git_traffic(comparisons: Sequence[Comparison]) -> Iterator[Result]:
+    """The member downloads a history only when the twin does.
 
-    There, if only the twin has downloaded a repository's history, the member may do so once before the next clean.
-    Because `go` and the node do not share clones, the member may also download each history once more in the day, and
+    Git sends it twice to a shallow clone that lacks an older tag. After a clean, `go` fetches a project's tags in a
+    random order, so that can happen to either machine.
+
+    While the proxy is down, the member gets further than the twin. Such a command is measured with its repetition.
+    """
+    member = twin = 0
+    has_cleaned = False
+    for comparison in comparisons:
+        member += comparison.member_bytes
+        twin += comparison.twin_bytes
+        pairs, trouble = comparison.pairs, comparison.trouble
+        has_cleaned |= pairs[0].line == _CLEAN
+        if trouble.kind in OUTAGES and trouble.server is Server.PROXY:
+            continue
+        failure = excess_bytes(member, twin, len(pairs))
+        exception = ""
+        if failure and has_cleaned and twin >= _HISTORY_BYTES:
+            failure = excess_bytes(member, twin, len(pairs), clones=1)
+            exception = "" if failure else FETCH_ORDER
+        yield Result(TRAFFIC, "commands", TWINNED, _subject(comparison), failure, exception=exception)
+        member = twin = 0
+
+
+def _judge_node_traffic(comparisons: Sequence[Comparison]) -> Iterator[Result]:
+    """If only the twin has downloaded a repository's history, the member may do so once before the next clean.
+
+    `go` and the node do not share clones. The member may therefore download each history once more in the day, and
     for a detour to Git.
     """
     spare_clones = set(LARGE_REPOSITORIES.values())
@@ -212,9 +240,9 @@ def _judge_traffic(comparisons: Sequence[Comparison]) -> Iterator[Result]:
         repository = _large_repository(pairs[0])
         failure = excess_bytes(member, twin, len(pairs))
         exception = ""
-        if pairs[0].line == "go clean -modcache":
+        if pairs[0].line == _CLEAN:
             saved.clear()
-        elif member >= _HISTORY_BYTES and comparison.via is Via.NODE:
+        elif member >= _HISTORY_BYTES:
             credit = saved.pop(repository, 0)
             if failure and not excess_bytes(member, twin + credit, len(pairs)):
                 failure, exception = "", DEFERRED_CLONE

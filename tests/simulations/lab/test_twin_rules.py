@@ -194,14 +194,23 @@ def test_a_member_has_one_spare_clone_and_may_make_up_for_one_until_the_next_cle
     assert [number for number, result in enumerate(results) if result.failure] == [4, 7]
 
 
-def test_on_the_git_route_a_clean_permits_no_later_or_larger_clone() -> None:
+def test_on_the_git_route_a_member_clones_only_when_the_twin_does() -> None:
     update = replace(get("main", NEWER, NEWER), via=Via.GIT)
     saves = replace(update, twin_bytes=21_000_000)
     spends = replace(update, member_bytes=21_000_000)
     doubles = replace(saves, member_bytes=42_000_000)
     cleans = replace(update, pairs=[replace(update.pairs[0], line="go clean -modcache")])
-    results = [it for it in judge([cleans, doubles, cleans, saves, spends]) if it.check == TRAFFIC]
-    assert [number for number, result in enumerate(results) if result.failure] == [1, 4]
+    triples = replace(saves, member_bytes=63_000_000)
+    results = [it for it in judge([doubles, cleans, doubles, triples, saves, spends]) if it.check == TRAFFIC]
+    assert [number for number, result in enumerate(results) if result.failure] == [0, 3, 5]
+
+
+@pytest.mark.parametrize(("twin_bytes", "broken"), [(21_000_000, []), (0, [TRAFFIC])])
+def test_a_command_without_the_proxy_is_measured_with_its_repetition(twin_bytes: int, broken: list[str]) -> None:
+    outage = Trouble(Kind.REFUSES, server=Server.PROXY)
+    first = replace(get("main", NEWER, FAILS, outage), via=Via.GIT, member_bytes=21_000_000)
+    second = replace(get("main", NEWER, NEWER), via=Via.GIT, twin_bytes=twin_bytes)
+    assert [result.check for result in judge([first, second]) if result.failure] == broken
 
 
 @pytest.mark.parametrize(
