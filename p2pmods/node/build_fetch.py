@@ -102,7 +102,13 @@ def build_fetch(
     private_bucket = None
     if bucket is not None and config.bucket_private:
         private_bucket = BucketPrivateModules(
-            bucket, ingest.ingester, ingest.manifests, core.signers, privacy=core.privacy, limits=limits.search
+            bucket,
+            ingest.ingester,
+            ingest.manifests,
+            core.signers,
+            is_team_signer=core.swarms.is_team_signer,
+            privacy=core.privacy,
+            limits=limits.search,
         )
     deltas = None
     if config.delta_downloads:

@@ -206,6 +206,11 @@ class Swarms:
         owner = self._privacy.owner(path)
         return owner is not None and owner in (swarm, self._successors.get(swarm))
 
+    def is_team_signer(self, path: str, node: str) -> bool:
+        """Return whether the team that shares this private module path has admitted `node`, and not removed it."""
+        owner = self._privacy.owner(path)
+        return owner is not None and self._administered.lists_signer(owner, node)
+
     def report(self) -> list[SwarmReport]:
         """Return `swarms` of `status --json`, starting with the swarm that has the main port.
 

@@ -75,6 +75,11 @@ class AdministeredTeams:
     def saved(self) -> list[SavedDocument]:
         return [document.saved for document in self.documents.values() if document.saved is not None]
 
+    def lists_signer(self, swarm: SwarmSetting, node: str) -> bool:
+        """Return whether the document of `swarm` shows that `node` may sign. Without a document, nobody may."""
+        document = self.documents.get(swarm.name)
+        return document is not None and document.team_id == swarm.team_id and document.current.may_sign(node)
+
     def access(self, swarm: SwarmSetting) -> PeerRights:
         """Return the rights of the nodes in `swarm`, which follow its document if it has an administrator."""
         if not swarm.team_id or (secret := swarm.secret) is None:

@@ -4,14 +4,17 @@ A teammate proves that it belongs to the team by knowing its secret. The bucket 
 it can generate a key and sign a manifest. So a file is accepted only if its hash is in one of these:
 
 - A manifest that this node has accepted before.
-- The bucket's manifest, if this node has signed it, or `need` of the nodes that are listed in `signers`. An empty
-  `signers` trusts nobody here. The signers need not exist any more, so a new seed can restore a lost one's modules.
+- The bucket's manifest, if this node has signed it, or `need` of the nodes that are listed in `signers`.
+  Without `signers`, the signer must be in the signed member list of the team that shares the path. That list comes
+  from teammates, never from the bucket. The signers need not exist any more, so a new seed can restore a lost one's
+  modules.
 - The client's go.sum. The file is then pinned, and served only to clients that have the same hash.
 """
 
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -29,6 +32,8 @@ from p2pmods.store.trust.file_verification import ExpectedHash
 from p2pmods.store.trust.manifest import open_manifest
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from p2pmods.config.privacy import Privacy
     from p2pmods.proxy.fetch.limits import SearchLimits
     from p2pmods.proxy.ingest.fetch_result import FetchResult
@@ -40,7 +45,10 @@ if TYPE_CHECKING:
 
 
 class BucketPrivateModules:
-    """The bucket as a source of private modules. See BucketReader for `is_last_resort`."""
+    """The bucket as a source of private modules. See BucketReader for `is_last_resort`.
+
+    `is_team_signer` is `Swarms.is_team_signer`.
+    """
 
     def __init__(
         self,
@@ -49,6 +57,7 @@ class BucketPrivateModules:
         manifests: ManifestVerifier,
         signers: Signers,
         *,
+        is_team_signer: Callable[[str, str], bool],
         privacy: Privacy,
         limits: SearchLimits,
     ) -> None:
@@ -57,6 +66,7 @@ class BucketPrivateModules:
         self._ingester = ingester
         self._manifests = manifests
         self._signers = signers
+        self._is_team_signer = is_team_signer
         self._limits = limits
 
     def covers(self, path: str) -> bool:
@@ -116,17 +126,29 @@ class BucketPrivateModules:
             raise Refused(BUCKET, str(error)) from error
 
     def _is_trusted(self, signed: SignedManifest) -> bool:
-        """Return whether this node or enough listed signers have signed, or this node has accepted the same text."""
+        """Return whether this node or enough known signers have signed, or this node has accepted the same text."""
         signers, stored = self._signers, self._manifests.read(signed.manifest.module)
         if stored is not None and stored.manifest == signed.manifest and signers.accepts(stored):
             return True
         is_own = signers.local_id in signed.signatures
-        return is_own or (bool(signers.allowed) and signers.accepts(signed))
+        return is_own or self._attested(signed) is not None
+
+    def _attested(self, signed: SignedManifest) -> SignedManifest | None:
+        """Return the manifest with only the signatures of known nodes, or None if those are not enough.
+
+        Any other signature must not be stored, because it would still count after a member's removal.
+        """
+        if self._signers.allowed:
+            known = signed.signed_by(lambda node: bool(self._signers.listed([node])))
+        else:
+            known = signed.signed_by(partial(self._is_team_signer, signed.manifest.module.path))
+        return known if known is not None and self._signers.accepts(known) else None
 
     async def _expected_hash(self, signed: SignedManifest, kind: FileKind) -> ExpectedHash | None:
         """Store `signed` if it is trusted and contradicts nothing, and return the hash in the stored manifest."""
         module, signers = signed.manifest.module, self._signers
-        is_accepted = await self._manifests.import_manifest(signed)
+        attested = self._attested(signed)
+        is_accepted = attested is not None and await self._manifests.accept_manifest(attested)
         if not is_accepted and signers.local_id in signed.signatures and not self._manifests.has(module):
             await self._manifests.add_own(signed)  # Only the cache was lost, not the key.
         stored = self._manifests.read(module)
@@ -147,6 +169,12 @@ class BucketPrivateModules:
             return NotFound(BUCKET, "not found")
         if self._is_trusted(signed):
             return Refused(BUCKET, f"its copy of {key.module} differs from the one that this node accepted first")
+        if not self._signers.allowed:
+            return Refused(
+                BUCKET,
+                f"{key.module} is not signed by a member of a team that shares its path",
+                advice="download it from its Git host on a member's node, or list your own nodes in `signers`",
+            )
         return Refused(
             BUCKET,
             f"{key.module} is not signed by enough of the nodes in `signers` (need {self._signers.required})",

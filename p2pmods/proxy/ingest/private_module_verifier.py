@@ -240,13 +240,13 @@ class ManifestVerifier:
         sign with it, so only the nodes listed in the `signers` setting count here. If that setting is empty, nothing
         is accepted.
         """
+        return bool(self._signers.allowed) and await self.accept_manifest(manifest)
+
+    async def accept_manifest(self, manifest: SignedManifest) -> bool:
+        """Like `import_manifest`, for a caller that has checked who the signers are."""
         module = manifest.manifest.module
         first = self._first_trusted(module)
-        if (
-            not self._signers.allowed
-            or not self._signers.accepts(manifest)
-            or not await self._is_consistent(manifest, first)
-        ):
+        if not self._signers.accepts(manifest) or not await self._is_consistent(manifest, first):
             return False
         await self._store_best(module, [*([] if first is None else [first]), manifest])
         return True

@@ -1,18 +1,22 @@
-"""Private modules in the bucket outlive every node, and are trusted only through `signers` or a go.sum."""
+"""Private modules in the bucket outlive every node, and are trusted only through a team, `signers` or a go.sum."""
 
 from __future__ import annotations
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from p2pmods.config.joined_swarms import PrivateSwarm, new_secret
 from p2pmods.go.gomod.h1 import hash_go_mod
-from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.patterns import Patterns
+from p2pmods.node.control.health import find_problems
 from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.store.files.manifests import manifest_name
 from p2pmods.store.trust.manifest import Manifest, open_manifest, sign_manifest
+from tests.mesh.team.administration import create, join, remove, start, wait_whole
 from tests.polling import wait_until
 from tests.sources.bucket.nodes import QUICK, SECRET, download, key, private_node, upload
-from tests.world import open_world, quick_zip, zip_h1
+from tests.world import open_cluster, open_world, quick_zip, zip_h1
 
 pytestmark = pytest.mark.slow
 
@@ -83,3 +87,73 @@ async def test_two_seeds_add_up_their_signatures_and_a_moved_tag_replaces_nothin
         await wait_until(lambda: seed.node.store.manifests.has(SECRET) and not seed.node.store.bucket_queue.count())
     async with private_node(world, "new", signers=[first, second], need=2) as seed:
         assert (await seed.file(SECRET, "zip")).content == original
+
+
+def put_signed(world, module, *keys):
+    """Write a version to the bucket, as anyone with write access can."""
+    mod = f"module {module.path}\n".encode()
+    content = quick_zip(module, {"go.mod": mod})
+    manifest = Manifest(module, hash_go_mod(mod), zip_h1(module, content))
+    signed = sign_manifest(manifest, keys[0])
+    for other in keys[1:]:
+        signed = signed.merge_signatures(sign_manifest(manifest, other))
+    for name, data in {key(module): content, key(module, "mod"): mod, manifest_name(module): signed.note}.items():
+        path = world.directory / "bucket" / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(data)
+    return module
+
+
+async def start_reader(world, cluster, name, **settings):
+    bucket = (world.directory / "bucket").as_uri()
+    return await start(cluster, name, bucket=bucket, bucket_private=True, upstream="off", no_proxy="", **settings)
+
+
+async def served(node, modules):
+    """Return the names of the modules that the node serves, and check that it lists exactly those."""
+    names = set()
+    for module in modules:
+        is_listed = (await node.get(f"/{module.path}/@v/list")).text == f"{module.version}\n"
+        assert (await node.file(module, "zip")).is_success == is_listed, module
+        if is_listed:
+            names.add(module.path.rpartition("/")[2])
+    return names
+
+
+async def bucket_warnings(node):
+    return [found for found in find_problems(await node.status()) if found.name == "bucket"]
+
+
+async def test_a_new_member_trusts_the_bucket_only_for_what_its_team_signed(world):
+    async with open_cluster(world) as cluster:
+        ann, lost, invite = await create(cluster, "lost", patterns="corp.example")
+        anns, losts, unknown = ann.node.key.private, lost.node.key.private, Ed25519PrivateKey.generate()
+        signers = {"ann": [anns], "lost": [losts], "unknown": [unknown], "both": [unknown, losts], "hidden": [anns]}
+        modules = [
+            put_signed(world, ModuleVersion(f"corp.example/{name}", "v1.0.0"), *keys)
+            for name, keys in signers.items()
+        ]
+        strict = await start_reader(world, cluster, "strict", signers=[ann.node_id])
+        new = await start_reader(world, cluster, "new", private="corp.example/hidden")
+        await join(strict, invite)
+        await join(new, invite)
+        await wait_whole(ann, lost, strict, new)
+        await cluster.stop(lost)
+
+        assert await served(new, modules) == {"ann", "lost", "both"}
+        assert await served(strict, modules) == {"ann", "hidden"}
+
+        await new.node.commands.wait_written()
+        await remove(ann, "lost")
+        await wait_whole(ann, strict, new)
+        modules.append(put_signed(world, ModuleVersion("corp.example/later", "v1.0.0"), losts))
+        assert await served(new, modules) == {"ann"}
+
+
+async def test_a_team_without_a_member_list_vouches_for_no_key(world):
+    async with open_cluster(world) as cluster:
+        node = await start_reader(world, cluster, "new")
+        team = PrivateSwarm("office", new_secret(), patterns=Patterns("corp.example"))
+        await node.control("POST", "swarms", team.to_json())
+        assert not await served(node, [put_signed(world, SECRET, Ed25519PrivateKey.generate())])
+        assert await bucket_warnings(node)
