@@ -16,6 +16,7 @@ from p2pmods.base.httpd.certificate import ServerCertificate
 from p2pmods.base.httpd.server import Server
 from p2pmods.base.util.addresses import join_host_port
 from p2pmods.builds.sessions.build_watcher import BuildWatcher
+from p2pmods.builds.sessions.outage_count import OutageCount
 from p2pmods.config.docker import HOST_NAME as DOCKER_HOST_NAME
 from p2pmods.config.self_address import SelfAddresses
 from p2pmods.config.tokens import tokens_path
@@ -93,7 +94,6 @@ def build_api(
         project_limits,
     )
     module_proxy = _build_module_proxy(context, core, upstream, ingest, fetch)
-    core.sessions.on_ended.append(module_proxy.count_command)
     sumdb_api = SumdbApi(sumdb.client, frozenset({sumdb.client.name}), fetch.failures, privacy=core.privacy)
     public_modules = PublicModulesApi(
         module_proxy,
@@ -174,6 +174,8 @@ def build_api(
 def _build_module_proxy(
     context: NodeContext, core: CoreParts, upstream: UpstreamParts, ingest: IngestParts, fetch: FetchParts
 ) -> ModuleProxyApi:
+    outage_count = OutageCount(upstream.client, core.privacy, context.store.savings, context.background)
+    core.sessions.on_ended.append(outage_count.finish)
     return ModuleProxyApi(
         context.store,
         fetch.fetcher,
@@ -182,7 +184,7 @@ def _build_module_proxy(
         ingest.write_behind,
         fetch.failures,
         fetch.prefetcher,
-        upstream=upstream.client,
+        outage_count=outage_count,
         moved_tags=fetch.moved_tags,
         needs_proof=ingest.prover.needs_proof,
         privacy=core.privacy,

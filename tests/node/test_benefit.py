@@ -1,20 +1,29 @@
 """A node counts the commands that it served during an outage."""
 
+import itertools
+import platform
+import re
+import sys
 from ipaddress import ip_interface
 
 import pytest
 import trio
 
+from p2pmods.base.system.exit_status import ExitWatch
+from p2pmods.builds.projects.limits import SessionLimits
+from p2pmods.builds.sessions.outage_count import OutageCount
 from p2pmods.builds.sessions.session_stats import SessionStats
-from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.mesh.discovery.interfaces import Interface, InterfaceKind
 from p2pmods.node import build_upstream
-from p2pmods.proxy.ingest.fetch_result import FetchResult
-from p2pmods.store.trust.evidence import SourceKind
+from p2pmods.sources.upstream.errors import Abandoned, InvalidRevision, LoginRejected, Unreachable, UpstreamNotFound
+from p2pmods.sources.upstream.failure_history import SUSPICION_TTL, FailureHistory
+from p2pmods.sources.upstream.limits import UpstreamLimits
 from p2pmods.testing.upstream import FakeUpstream
+from simulations import upstream_faults
 from tests.go_commands import commands, go, project
 from tests.polling import wait_until
-from tests.world import WIDGET
+from tests.world import WIDGET, quick_zip, zip_h1
 
 pytestmark = pytest.mark.slow
 
@@ -29,15 +38,107 @@ async def serve_copy(upstream, *, task_status):
             await trio.sleep_forever()
 
 
-@pytest.mark.go
-async def test_only_a_command_that_got_everything_during_an_outage_counts(world):
-    async def has_ended():
-        return not any(command["running"] for command in await commands(node))
+@pytest.fixture
+def settled_count(monkeypatch):
+    """Return a function that reads the count once the node has judged every command."""
+    checks = []
+    check = OutageCount._count_if_failing
 
+    async def tracked_check(*arguments):
+        checks.append(arguments)
+        await check(*arguments)
+        checks.remove(arguments)
+
+    async def read(node):
+        async def is_settled():
+            return not any(command["running"] for command in await commands(node)) and not checks
+
+        await wait_until(is_settled, interval=0.05)
+        return (await node.status())["last_30_days"]["outage_commands"]
+
+    monkeypatch.setattr(OutageCount, "_count_if_failing", tracked_check)
+    return read
+
+
+@pytest.mark.go
+@pytest.mark.limits(sessions=SessionLimits(session_poll_interval=0.05), upstream=UpstreamLimits(retry_delay=0.001))
+@pytest.mark.parametrize("has_exit_status", [True, False])
+async def test_the_count_is_the_number_of_commands_that_succeed_while_the_proxy_fails(
+    world, monkeypatch, settled_count, has_exit_status
+):
+    lines = [
+        f"list -m {WIDGET.path}@latest",
+        "mod download",
+        f"get {WIDGET.path}/sub@latest",
+        f"get {WIDGET.path}/sub@{WIDGET.version}",
+        f"get {WIDGET.path}/typo@latest",
+        f"get {WIDGET.path}@latest example.com/absent@latest",
+    ]
+    if not has_exit_status:
+        monkeypatch.setattr(ExitWatch, "finish", lambda _watch: None)
+    elif sys.platform == "linux" and tuple(map(int, re.findall(r"\d+", platform.release())[:2])) >= (6, 15):
+        lines.append("list -deps . ./absent")  # It fails although it gets all that it requests.
+    else:
+        pytest.skip("needs Linux 6.15")
+    names = map(str, itertools.count())
+
+    async def succeeds(line):
+        return (await go(node, project(world, [WIDGET], next(names)), line, check=False)).returncode == 0
+
+    mod = f"module {WIDGET.path}\n".encode()
+    files = {"go.mod": mod, "widget.go": b"package widget\n", "sub/sub.go": b"package sub\n"}
+    world.zips[WIDGET] = content = quick_zip(WIDGET, files)
+    world.upstream.add(WIDGET, content, mod=mod)
+    world.log.add(WIDGET, zip_h1(WIDGET, content), hash_go_mod(mod))
+    async with world.node() as node:
+        assert await succeeds(f"get {WIDGET.path}/sub@latest")
+        assert await settled_count(node) == 0
+
+        world.upstream.fault("/", upstream_faults.status(502))
+        expected = 0
+        for line in lines:
+            expected += await succeeds(line)
+            assert await settled_count(node) == expected, line
+        assert expected == 4
+
+        world.upstream.clear_faults()
+        requests = world.request_count("/@v/list")
+        for _ in range(2):
+            assert await succeeds("mod download")
+            assert await settled_count(node) == expected
+            assert world.request_count("/@v/list") == requests + 1, "One request shows that the outage has ended."
+
+
+@pytest.mark.parametrize(
+    ("kind", "has_failed", "suspects"),
+    [
+        (Unreachable, True, {"lib", "other"}),
+        (UpstreamNotFound, True, {"lib"}),
+        (LoginRejected, True, set()),
+        (InvalidRevision, False, set()),
+        (Abandoned, False, set()),
+    ],
+)
+def test_a_git_host_is_asked_again_only_for_the_modules_that_its_error_may_affect(kind, has_failed, suspects):
+    def suspected(now):
+        return {name for name in ("lib", "other") if history.is_suspect(None, f"git.example/{name}", now=now)}
+
+    history = FailureHistory()
+    history.record_error(None, "git.example/lib", kind("git", "no"), started=0, now=1)
+    assert history.has_failed("git.example/lib", since=0) == has_failed
+    assert not history.has_failed("git.example/lib", since=2)
+    assert suspected(2) == suspects
+    assert not suspected(2 + SUSPICION_TTL)
+    history.record_answer(None, "git.example/lib", now=3)
+    history.record_error(None, "git.example", kind("git", "a prefix probe"), started=2, now=4)
+    assert not suspected(5)
+
+
+@pytest.mark.go
+async def test_only_a_command_that_got_everything_during_an_outage_counts(world, settled_count):
     async def count_after(name, line):
         await go(node, project(world, [WIDGET], name), line, check=False)
-        await wait_until(has_ended)
-        return (await node.status())["last_30_days"]["outage_commands"]
+        return await settled_count(node)
 
     world.publish()
     async with trio.open_nursery() as nursery:
@@ -69,15 +170,13 @@ async def test_a_remote_source_is_down_while_the_machine_has_no_network(world, m
             interfaces = [Interface("if0", 1, kind, (ip_interface(address),), kind.is_lan)]
             monkeypatch.setattr(build_upstream, "read_interfaces", interfaces.copy)
             build_upstream._InterfaceFilter(node.node.upstream).on_change()
-            assert node.node.upstream.is_source_down(WIDGET.path) == (is_remote and not is_connected)
+            assert await node.node.upstream.is_still_failing(WIDGET.path) == (is_remote and not is_connected)
 
 
 async def test_a_command_that_is_interrupted_while_it_waits_does_not_count():
     def counts():
-        stats.record_during_outage(cached)
-        return stats.finish_command(lambda _path: True)
+        return not stats.finish_command().has_failed_request
 
-    cached = FetchResult(FileKey(WIDGET, FileKind.ZIP), SourceKind.STORE, 0, "", None, True, True, b"", None)
     stats = SessionStats()
     with trio.CancelScope() as request, stats.pending_request("example.com/absent"):
         assert not counts()

@@ -29,6 +29,7 @@ import trio
 from p2pmods.base.concurrency.singleflight import Singleflight
 from p2pmods.base.errors import P2pmodsError, printable
 from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.exit_status import ExitWatch
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.builds.projects.location import locate
 from p2pmods.builds.projects.project_read_threads import ProjectReader
@@ -370,6 +371,7 @@ class GoSessions:
         if command is None or self._is_own_command(command):
             return None
         session = Session(is_running=partial(is_alive, process), directory=os.path.realpath(command.directory))
+        session.exit_watch = ExitWatch(process.pid)
         settings = dict(command.settings)
         if run_session is not None:
             session.stats.parent, session.is_offline, session.reports_failures = (

@@ -32,6 +32,7 @@ from p2pmods.go.gomod.module import FileKind
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from p2pmods.base.system.exit_status import ExitWatch
     from p2pmods.builds.projects.limits import SessionLimits
     from p2pmods.builds.sessions.client_process import Obstacle
     from p2pmods.config.private_lists import PrivateLists
@@ -65,6 +66,7 @@ class Session:
     prefetch_plan: PrefetchPlan | None = None
     prefix_search: PrefixSearch | None = None  # set for an identified `go` command
     is_running: Callable[[], bool] | None = None  # reports whether the command is still running; blocks
+    exit_watch: ExitWatch | None = None  # set for an identified `go` command
     reports_failures: bool = False  # the command prints failures when it ends, so responses omit the reason
     falls_back: bool = False  # a `|` follows the node in its GOPROXY, so it tries the next proxy after any error
     is_launcher: bool = False  # a `p2pmods run`: each `go` command that uses its token gets a child session
@@ -260,10 +262,11 @@ class SessionRegistry:
         The token stays valid, because programs that a killed command started may still be using it.
         """
         self._running.discard(session)
-        session.has_ended, session.client_env = True, None
+        session.has_ended = True
         if session.prefetch_plan is not None:
             session.prefetch_plan.stop()
         self.on_ended.notify(session)
+        session.client_env = None
 
     def session(self, token: str) -> Session | None:
         access = self._sessions.get(token)

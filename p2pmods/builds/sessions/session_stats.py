@@ -17,7 +17,7 @@ from p2pmods.sources.upstream.errors import UpstreamRefused
 from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator
+    from collections.abc import Collection, Iterable, Iterator
 
     from p2pmods.base.reports.sessions import (
         DownloadSummary,
@@ -38,6 +38,16 @@ MAX_LISTINGS: Final = 20_000  # names of version lists and queries that are kept
 MAX_TARGETS: Final = 200  # import paths from command lines that are kept for one command
 
 
+@dataclass(slots=True)
+class CommandOutcome:
+    """What decides whether one `go` command counts toward outages."""
+
+    copied_paths: set[str] = field(default_factory=set)  # the modules of which it got a copy
+    is_rescued: bool = False  # it got an old answer, or a copy after the source had failed
+    failed_names: set[str] = field(default_factory=set)  # its failed requests, except those for a package's path
+    has_failed_request: bool = False  # it abandoned a request, or one has failed that was not a probe
+
+
 @dataclass(slots=True, eq=False, weakref_slot=True)
 class SessionStats:
     """The statistics of one command.
@@ -54,7 +64,7 @@ class SessionStats:
     _files: dict[FileKey, tuple[SourceKind, int, str | None]] = field(default_factory=dict)
     _provider_by_file: dict[FileKey, str] = field(default_factory=dict)
     _delta_savings: dict[FileKey, int] = field(default_factory=dict)  # bytes of each zip that were not downloaded
-    _outage_paths: set[str] = field(default_factory=set)
+    _outcome: CommandOutcome = field(default_factory=CommandOutcome)
     _targets: set[str] = field(default_factory=set)
     _prefetched: dict[FileKey, int] = field(default_factory=dict)
     _missing: dict[str, FailedDownload] = field(default_factory=dict)
@@ -62,7 +72,6 @@ class SessionStats:
     _withheld: set[str] = field(default_factory=set)
     _old_answers: dict[str, OldAnswerReport] = field(default_factory=dict)  # by the name of the request
     _pending: list[str] = field(default_factory=list)
-    _has_abandoned_request: bool = False
     _pending_since: float = 0.0
     _total_wait: float = 0.0  # seconds during which at least one request was pending
     _cached_report: SessionCounts | None = None
@@ -78,7 +87,8 @@ class SessionStats:
         other._files, other._cached_report, self.parent = self._files | other._files, None, other
         other.packages += self.packages
         other._delta_savings |= self._delta_savings
-        other._outage_paths |= self._outage_paths
+        other._outcome.copied_paths |= self._outcome.copied_paths
+        other._outcome.is_rescued |= self._outcome.is_rescued
         other._provider_by_file |= self._provider_by_file
         other.providers |= self.providers
         for answer in self._old_answers.values():
@@ -97,20 +107,23 @@ class SessionStats:
             elif result.source is SourceKind.UPSTREAM and result.delta is not None:
                 stats._delta_savings.setdefault(result.key, result.delta.saved)
 
-    def record_during_outage(self, result: FetchResult) -> None:
-        """Record that a file was served while some host was down."""
-        if result.key.kind is not FileKind.INFO and result.source not in (SourceKind.UPSTREAM, SourceKind.VCS):
-            for stats in self._invalidate():
-                stats._outage_paths.add(result.key.module.path)
+    def record_copy(self, path: str, *, is_rescue: bool) -> None:
+        """Record that the module `path` was served without its source. `is_rescue` means that this has failed."""
+        for stats in self._invalidate():
+            stats._outcome.copied_paths.add(path)
+            stats._outcome.is_rescued |= is_rescue
 
-    def finish_command(self, is_source_down: Callable[[str], bool]) -> bool:
-        """Return whether the command that has ended got all that it requested, although a source is down."""
-        paths, self._outage_paths = self._outage_paths, set()  # An editor's next command uses this object too.
-        was_interrupted = self._has_abandoned_request or bool(self._pending)
-        self._has_abandoned_request = False
-        if was_interrupted:
-            return False
-        return any(map(is_source_down, paths)) and not self._without_probes(self._files, self._missing)
+    def excuse_failure(self, name: str) -> None:
+        """Record that `go` can succeed although the request `name` has failed."""
+        self._outcome.failed_names.discard(name)
+
+    def finish_command(self) -> CommandOutcome:
+        """Return the outcome of the command that has ended."""
+        outcome, self._outcome = self._outcome, CommandOutcome()  # An editor's next command uses this object too.
+        failures = self._without_probes(self._files, self._missing) if outcome.failed_names else []
+        if self._pending or any(failure["name"] in outcome.failed_names for failure in failures):
+            outcome.has_failed_request = True
+        return outcome
 
     def record_package(self, teammate: str) -> None:
         """Record a compiled package that was downloaded from `teammate`."""
@@ -162,6 +175,7 @@ class SessionStats:
         for stats in self._invalidate():
             stats.requests += 1
             if is_recorded := len(stats._missing) < MAX_MISSING:
+                stats._outcome.failed_names.add(failure.name)
                 stats._missing[failure.name] = {
                     "name": failure.name,
                     "verdict": failure.verdict.value,
@@ -169,6 +183,8 @@ class SessionStats:
                     "tried": [[error.source, error.reason] for error in tried],
                     "advice": failure.advice or (_DENIED_ADVICE if is_denied else ""),
                 }
+            else:
+                stats._outcome.has_failed_request = True
         return is_recorded
 
     @contextmanager
@@ -181,7 +197,7 @@ class SessionStats:
             with nullcontext() if self.parent is None else self.parent.pending_request(name):
                 yield
         except BaseException:
-            self._has_abandoned_request = True
+            self._outcome.has_failed_request = True
             raise
         finally:
             self._pending.remove(name)

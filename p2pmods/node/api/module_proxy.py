@@ -40,6 +40,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.httpd.message import Response
     from p2pmods.builds.projects.used_files import UsedFiles
+    from p2pmods.builds.sessions.outage_count import OutageCount
     from p2pmods.builds.sessions.session import Access, Session
     from p2pmods.config.privacy import Privacy
     from p2pmods.node.api.prefix_searches import ModuleRoute
@@ -51,7 +52,6 @@ if TYPE_CHECKING:
     from p2pmods.proxy.fetch.recent_failures import RecentFailures
     from p2pmods.proxy.fetch.version_lists import VersionLists, VersionResponse
     from p2pmods.proxy.ingest.write_behind import WriteBehind
-    from p2pmods.sources.upstream.goproxy_list import Upstream
     from p2pmods.store.store import Store
 
     FallsBack = Callable[[], Awaitable[bool]] | None
@@ -75,7 +75,7 @@ class ModuleProxyApi:
         failures: RecentFailures,
         prefetcher: Prefetcher,
         *,
-        upstream: Upstream,
+        outage_count: OutageCount,
         moved_tags: MovedTagCheck,
         needs_proof: Callable[[FileKey], bool],
         privacy: Privacy,
@@ -89,7 +89,7 @@ class ModuleProxyApi:
         self._write_behind = write_behind
         self._failures = failures
         self._prefetcher = prefetcher
-        self._upstream = upstream
+        self._outage_count = outage_count
         self._moved_tags = moved_tags
         self._needs_proof = needs_proof
         self._privacy = privacy
@@ -119,6 +119,8 @@ class ModuleProxyApi:
         clients.
         """
         if not isinstance(route, FileRoute) or final_file_nowait(self._store, route.key) is None:
+            return False
+        if self._outage_count.needs_session(route.key.module.path):
             return False
         return not self._moved_tags.applies_to(route.key.module)  # That check needs the client's credentials.
 
@@ -158,7 +160,10 @@ class ModuleProxyApi:
         except FetchFailed as failure:
             if await self._is_expected(failure, route, access, import_paths, cached_only=cached_only):
                 return probe_response(failure)
-            return await self._failed(failure, route, access, falls_back, cached_only=cached_only)
+            response = await self._failed(failure, route, access, falls_back, cached_only=cached_only)
+            is_probe = failure.verdict is FailureVerdict.UNAVAILABLE and may_be_probe(failure.name)
+            if is_probe and access.session is not None and await self.is_package_path(route):
+                access.session.stats.excuse_failure(failure.name)
         except StoreError as error:
             store_failure = FetchFailed(
                 target.removeprefix("/"), FailureVerdict.UNAVAILABLE, [Unavailable("cache", str(error))]
@@ -340,20 +345,13 @@ class ModuleProxyApi:
         session = access.session
         if access.is_container or not access.is_remote:
             self._used_files.record_file(session, result)
-        if session is not None and (self._upstream.reachability.has_outage or not self._upstream.has_network):
-            session.stats.record_during_outage(result)
+        if session is not None:
+            self._outage_count.record_file(session, result)
         in_advance = session is not None and session.is_in_advance
         origin = self._store.savings.count_use(result.key, result.source, result.size, in_advance=in_advance)
         if origin is None or origin.source is result.source:
             return result
         return replace(result, source=origin.source, provider=origin.provider, delta=origin.delta)
-
-    def count_command(self, session: Session) -> None:
-        """Count a `go` command that has ended, if it got its modules while their source was down."""
-        if session.token:  # Each `go` command under `p2pmods run` has a session of its own.
-            return
-        if session.stats.finish_command(self._upstream.is_source_down) and not session.has_failed_lookup:
-            self._store.savings.count_outage_command()
 
     def _pin(self, result: FetchResult, pin: Pin) -> None:
         """Record the go.sum as evidence for the stored file, provided that it is the file that was served."""
@@ -382,6 +380,7 @@ class ModuleProxyApi:
             answer = self._failures.record_old_answer(listing.old)
             if session is not None:
                 session.stats.record_old_answer(answer)
+                session.stats.record_copy(listing.old.path, is_rescue=True)
         elif listing.source is not SourceKind.STORE:
             self._failures.forget_old_answer(name)
         if session is not None:

@@ -7,6 +7,7 @@ command. It uses:
 - `vcs/` for `direct` entries, and `file_url.py` for `file://` entries;
 - `sumdb.py` to reach a checksum database;
 - `blocked_versions.py` to find out whether a proxy blocks a version;
+- `failure_history.py` to remember failures for the statistics;
 - `prefix_search.py` to avoid contacting upstreams that the `go` command would not.
 
 All of them share `errors.py`, `limits.py`, and `sink.py`, which defines where downloaded bytes go.

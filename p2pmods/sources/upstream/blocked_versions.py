@@ -39,7 +39,7 @@ from p2pmods.sources.upstream.limits import ResourceKind
 from p2pmods.sources.upstream.sink import BytesSink
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from p2pmods.go.gomod.goproxy import ProxyStep
     from p2pmods.sources.upstream.proxy.client import ProxyClient
@@ -79,14 +79,20 @@ class PolicyClient:
         self._methods = {step.url: _ProbeMethod(None, trio.Lock()) for step in steps}
 
     async def probe(
-        self, path: str, client_env: ClientEnvironment | None, *, corporate_only: bool, reads_body: bool = False
+        self,
+        path: str,
+        client_env: ClientEnvironment | None,
+        *,
+        corporate_only: bool,
+        reads_body: bool = False,
+        on_error: Callable[[UpstreamFailed], None],
     ) -> Availability:
         """Probe the GOPROXY list for the zip at `path`, in the order that `go` uses.
 
         With `corporate_only`, return UNKNOWN at the first proxy that is not a corporate proxy. Raises PolicyRefusal
         if a proxy refuses the version on purpose, unless `go` would continue to a proxy that serves it, or to
         `direct` or `off`. With `reads_body`, a zip counts as served only if its first byte arrives, because a captive
-        portal may answer a HEAD request as a proxy would.
+        portal may answer a HEAD request as a proxy would. `on_error` gets an error at which `go` would stop.
         """
         result, refusal = Availability.ABSENT, None
         for step in self._steps:
@@ -104,6 +110,7 @@ class PolicyClient:
                     await self.classify_refusal(error, step.url, client_env) or refusal,
                 )
                 if isinstance(refusal, MalwareRefusal) or not step.fall_through_any:
+                    on_error(error)
                     break
             else:
                 return Availability.SERVED

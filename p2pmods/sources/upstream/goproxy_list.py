@@ -12,7 +12,7 @@ import math
 import time
 import zlib
 from collections.abc import Awaitable, Callable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
@@ -22,7 +22,14 @@ from urllib.parse import urlsplit
 import structlog
 import trio
 
-from p2pmods.base.concurrency.request_context import current_context, fail_fast, is_fail_fast, is_for_guest
+from p2pmods.base.concurrency.request_context import (
+    FetchPurpose,
+    current_context,
+    fail_fast,
+    is_fail_fast,
+    is_for_guest,
+    working_for,
+)
 from p2pmods.base.concurrency.waiting_clients import record_personal_failure
 from p2pmods.base.errors import NotFound, Refused, SourceError
 from p2pmods.base.util.bounded_dict import BoundedDict
@@ -41,6 +48,7 @@ from p2pmods.sources.upstream.errors import (
     UpstreamUnavailable,
     Withheld,
 )
+from p2pmods.sources.upstream.failure_history import FailureHistory
 from p2pmods.sources.upstream.file_url import fetch_from_directory
 from p2pmods.sources.upstream.limits import RESOURCE_KINDS, ResourceKind
 from p2pmods.sources.upstream.net.circuit_breaker import SILENCE_TIMEOUT, needs_answer
@@ -64,6 +72,7 @@ _VCS: Final = "version control"
 MAX_RECENT_FILES: Final = 64  # the number of files that `statistics` can list as being downloaded
 CONFIRMATION_TTL: Final = 3600.0  # seconds for which a file from a proxy shows that the upstream works
 DEGRADED_DURATION: Final = 30.0  # seconds after a peer has had to stand in for the upstream
+RECHECK_TIMEOUT: Final = 10.0  # seconds for the request that tells whether a failure still lasts
 
 T = TypeVar("T")
 FromProxy = Callable[["ProxyStep"], Awaitable[T]]
@@ -144,6 +153,7 @@ class Upstream:
         self._vcs = vcs
         self.reachability = reachability
         self.has_network = True  # whether the machine had one at its last change; only the statistics use this
+        self.failures = FailureHistory()
         self._degraded_until = -math.inf
         # The trio time at which each recent download ended, or infinity while it is in progress.
         self._finished_at: BoundedDict[FileKey, float] = BoundedDict(MAX_RECENT_FILES)
@@ -238,7 +248,11 @@ class Upstream:
             return Availability.ABSENT
         policy = self._clients_for(route.upstream).policy
         return await policy.probe(
-            key.url_path, client_env_for(path), corporate_only=corporate_only, reads_body=reads_body
+            key.url_path,
+            client_env_for(path),
+            corporate_only=corporate_only,
+            reads_body=reads_body,
+            on_error=partial(self._record_error, route, path),
         )
 
     async def fetch_list(self, path: str) -> tuple[bytes, Source]:
@@ -333,20 +347,46 @@ class Upstream:
     def record_interfaces(self, *, has_network: bool) -> None:
         self.has_network = has_network
 
-    def is_source_down(self, path: str) -> bool:
-        """Return whether the proxy or the Git host of module `path` is known to be unreachable."""
-        route = self._privacy.route(path)
-        url = route.upstream[0].url if route.uses_proxies and route.upstream else None
-        if not self.has_network and (url is None or _is_remote(url)):
+    def may_be_failing(self, path: str) -> bool:
+        """Return whether the proxy or the Git host of module `path` has failed, and has not answered since."""
+        proxy = _first_proxy(self._privacy.route(path))
+        if self._is_cut_off(proxy) or (proxy is not None and self._ends_at_dead_proxy(self.steps)):
             return True
-        if url is None:
-            return path.partition("/")[0] in self.reachability.hosts_in_outage()
-        return self._client.is_in_outage(url) and self.state is UpstreamState.UNREACHABLE
+        return self.failures.is_suspect(proxy, path, now=trio.current_time())
+
+    def _is_cut_off(self, proxy: str | None) -> bool:
+        return not self.has_network and (proxy is None or _is_remote(proxy))
+
+    async def is_still_failing(self, path: str) -> bool:
+        """Like `may_be_failing`, but confirm the failure with a request."""
+        if not self.may_be_failing(path):
+            return False
+        proxy = _first_proxy(self._privacy.route(path))
+        if self._is_cut_off(proxy):
+            return True
+        started = trio.current_time()
+        purpose = FetchPurpose.COMMAND if proxy is None else FetchPurpose.BACKGROUND
+        with (
+            trio.move_on_after(RECHECK_TIMEOUT) as scope,
+            working_for(purpose),
+            fail_fast(),
+            suppress(UpstreamFailed),
+        ):
+            await self.fetch_list(path)
+        return scope.cancelled_caught or self.failures.has_failed(path, since=started)
+
+    def _record_error(self, route: Route, path: str, error: UpstreamFailed) -> None:
+        context = current_context()
+        proxy = _first_proxy(route)
+        if self.is_forced_offline or (proxy is None and not context.purpose.may_use_vcs):
+            return  # The source was not asked.
+        if route.uses_proxies and self.state is UpstreamState.OFF:
+            return
+        self.failures.record_error(proxy, path, error, started=context.started_at, now=trio.current_time())
 
     def link(self, path: str) -> LinkEstimate:
         """Return the estimates for the first proxy of module `path`, or the defaults if there are none."""
-        route = self._privacy.route(path)
-        url = route.upstream[0].url if route.uses_proxies and route.upstream else None
+        url = _first_proxy(self._privacy.route(path))
         return (None if url is None else self._client.link(url)) or LinkEstimate(1)
 
     def record_stand_in(self) -> None:
@@ -397,11 +437,18 @@ class Upstream:
             route = self._route(path)
             try:
                 if url is None:
-                    return await self._walk(route, from_proxy, from_vcs)
-                return await self._probe(route, url, from_proxy, from_vcs)
+                    found = await self._walk(route, from_proxy, from_vcs)
+                else:
+                    found = await self._probe(route, url, from_proxy, from_vcs)
             except Withheld:
                 if self._route(path) == route:
                     raise
+            except UpstreamFailed as error:
+                self._record_error(route, path, error)
+                raise
+            else:
+                self.failures.record_answer(_first_proxy(route), path, now=trio.current_time())
+                return found
 
     async def _probe(
         self, route: Route, url: str, from_proxy: FromProxy[T], from_vcs: FromVcs[T]
@@ -549,6 +596,10 @@ async def _run_accept(accept: Callable[[Source], Awaitable[T]], source: Source) 
         raise UpstreamRefused(error.source, error.reason, advice=error.advice) from error
     except SourceError as error:
         raise UpstreamUnavailable(error.source, error.reason) from error
+
+
+def _first_proxy(route: Route) -> str | None:
+    return route.upstream[0].url if route.uses_proxies and route.upstream else None
 
 
 def _is_remote(url: str) -> bool:

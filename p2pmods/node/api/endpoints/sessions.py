@@ -113,6 +113,8 @@ async def _close(node: NodeServices, request: ControlRequest) -> SessionReport:
     """
     session = _find(node, request.rest)
     ended_at = time.monotonic()
+    # A temporary node stops before it would notice that the `go` commands have ended.
+    await node.sessions.end_finished(lambda other: other.stats.parent is session.stats)
     if request.query != {"pass_on": ""} or not await node.go_sessions.extend_to_descendants(session):
         node.sessions.close(request.rest)
     if unproven := session.stats.unproven():
