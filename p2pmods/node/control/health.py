@@ -24,7 +24,9 @@ from p2pmods.config.joined_swarms import read_memberships
 from p2pmods.config.machine_labels import short_id
 from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.config.team_document import read_documents
+from p2pmods.config.team_patterns import join_patterns, subtract_patterns
 from p2pmods.config.values import is_loopback_host
+from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.outage import (
     OLD_ANSWER_HINT,
     failed_downloads,
@@ -309,10 +311,22 @@ def _bucket(report: StatusReport) -> Iterator[Finding]:
     elif bucket["problem"]:
         yield failed("bucket", f"cannot read from the bucket: {bucket['problem']}", hint)
     elif bucket["private"] and report.get("settings", {}).get("signers") is False:
+        yield from _bucket_without_signers(report, is_writer=uploads is not None)
+
+
+def _bucket_without_signers(report: StatusReport, *, is_writer: bool) -> Iterator[Finding]:
+    """Check that a team's member list can take the place of `signers`."""
+    administered = (team for team in report.get("swarms", ()) if "membership" in team)
+    shared = join_patterns(*(Patterns(team.get("patterns", "")) for team in administered))
+    private = Patterns(report["private"]["patterns"] if "private" in report else "")
+    if not str(shared):
         advice = f"set `signers` to the IDs of the nodes that download them (this node is {report['node_id']})"
         yield failed(
             "bucket", "`signers` is empty, so a new node would not trust the bucket's private modules", advice
         )
+    elif is_writer and (unshared := str(subtract_patterns(private, shared))):
+        text = f"no team shares {printable(unshared)}, so a new node would not trust its modules in the bucket"
+        yield notice("bucket", text, "add those paths to the team's policy, or back up the data directory")
 
 
 def _unset_team(report: StatusReport) -> Iterator[Finding]:

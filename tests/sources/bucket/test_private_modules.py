@@ -142,6 +142,7 @@ async def test_a_new_member_trusts_the_bucket_only_for_what_its_team_signed(worl
 
         assert await served(new, modules) == {"ann", "lost", "both"}
         assert await served(strict, modules) == {"ann", "hidden"}
+        assert not await bucket_warnings(new)
 
         await new.node.commands.wait_written()
         await remove(ann, "lost")
@@ -157,3 +158,12 @@ async def test_a_team_without_a_member_list_vouches_for_no_key(world):
         await node.control("POST", "swarms", team.to_json())
         assert not await served(node, [put_signed(world, SECRET, Ed25519PrivateKey.generate())])
         assert await bucket_warnings(node)
+
+
+async def test_a_writer_names_the_private_paths_that_its_team_does_not_cover(world):
+    settings = {"bucket": (world.directory / "bucket").as_uri(), "bucket_private": True, "bucket_write": True}
+    async with open_cluster(world) as cluster:
+        seed, _ = await create(cluster, patterns="corp.example", private="other.example", **settings)
+        [warning] = await bucket_warnings(seed)
+        assert "other.example" in str(warning)
+        assert "corp.example" not in str(warning)
