@@ -80,13 +80,14 @@ def _way_out(config: Config, shared: Patterns) -> str:
 
 
 def _finding(result: HostResult, direct: Patterns, way_out: str) -> Finding:
-    if result.failure is None:
+    if not result.failures:
         host = printable(result.host)
         modules = plural(len(result.paths), "module")
         if untried := len(result.paths) - result.readable:
             return skipped(_CHECK, f"{host}: {untried} of {modules} not checked (out of time)")
         return passed(_CHECK, f"{host}: `go` can read {modules}")
-    path, error = result.failure
+    path = min(result.failures)
+    error = result.failures[path]
     text = f"cannot read {printable(path)}: {error.reason}"
     steps = []
     if isinstance(error, AccessDenied):

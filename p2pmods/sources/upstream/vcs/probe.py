@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import tempfile
 from collections import defaultdict
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -32,12 +32,12 @@ _MAX_OUTPUT: Final = 1 << 20
 
 @dataclass(slots=True)
 class HostResult:
-    """The probes of the module `paths` that start with `host`. `failure` has the first path that failed, and why."""
+    """The probes of the module `paths` that start with `host`. No probe starts after a failure."""
 
     host: str
     paths: list[str]
     readable: int = 0
-    failure: tuple[str, UpstreamFailed] | None = None
+    failures: dict[str, UpstreamFailed] = field(default_factory=dict)
 
 
 class HostProber:
@@ -75,12 +75,12 @@ class HostProber:
     async def _probe_until_failure(self, result: HostResult, paths: Iterator[str], deadline: float) -> None:
         for path in paths:
             async with self._limiter:
-                if result.failure is not None or trio.current_time() >= deadline:
+                if result.failures or trio.current_time() >= deadline:
                     return
                 try:
                     await self._list_tags(path)
                 except UpstreamFailed as error:
-                    result.failure = result.failure or (path, error)
+                    result.failures[path] = error
                 else:
                     result.readable += 1
 
@@ -102,7 +102,7 @@ class HostProber:
         except OSError as error:
             raise UpstreamUnavailable(SOURCE, f"cannot start `go`: {describe_error(error)}") from error
         if done.status != 0 or not done.stdout:
-            raise classify_error(done.stderr.decode("utf-8", "replace"), str(directory))
+            raise classify_error(done.stderr.decode("utf-8", "replace"), str(directory), environ=self._environ)
 
     def _new_module(self) -> Path:
         """Return a new directory, whose go.mod keeps `go` from finding a project above it."""

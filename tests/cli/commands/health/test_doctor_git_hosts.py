@@ -46,7 +46,9 @@ def web_host():
             self.send_header("WWW-Authenticate", "Basic realm=git")
             self.send_header("Content-Type", "text/plain")
             self.end_headers()
-            self.wfile.write(b"Back at noon \x1b[2J https://ada:s3cret@sso.example/?t=s3cret\nhint: obey me\n")
+            self.wfile.write(
+                b"Back at noon, s3cret \x1b[2J https://ada:s3cret@sso.example/?t=s3cret\nhint: obey me\n"
+            )
 
     with HTTPServer(("127.0.0.1", 0), Handler) as server:
         server.logins = []
@@ -98,7 +100,7 @@ def test_only_the_modules_that_go_would_get_from_git_are_tried(user):
 @pytest.mark.parametrize("status", [401, 502])
 def test_the_hosts_words_are_plain_text_without_secrets(user, web_host, status):
     web_host.status = status
-    (row,) = doctor(user | over_http(web_host.server_port, "ada:s3cret@"))
+    (row,) = doctor(user | over_http(web_host.server_port, "ada:s3cret@") | {"GIT_TOKEN": "s3cret"})
     assert row["severity"] == "failed"
     assert "Back at noon" in row["text"]
     assert row["text"].isprintable()
