@@ -13,14 +13,16 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import urlsplit
 
 from p2pmods.base.concurrency.supervision import log_internal_error
 from p2pmods.base.errors import InvalidPath, MalformedData, ZipRefused
+from p2pmods.base.system.files import modified_at, read_regular
 from p2pmods.go.gomod.h1 import hash_go_mod
+from p2pmods.go.gomod.info import MAX_VERSION, is_placeholder_info
 from p2pmods.go.gomod.modfile import MAX_GO_MOD
-from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version, unescape_text
 from p2pmods.go.gomod.version_list import sort_versions
 from p2pmods.store.corruption_checks import check_file
 from p2pmods.store.datadir import fs
@@ -32,10 +34,19 @@ from p2pmods.store.types import CachedVersion, StoredFile
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from p2pmods.go.gomod.patterns import Patterns
     from p2pmods.store.core import StoreCore
 
 _TIME_RESOLUTION: Final = 2 * 10**9  # nanoseconds; the coarsest modification times, those of FAT
 _MAX_CLONE_LABEL: Final = 4096  # bytes
+
+
+class Clone(NamedTuple):
+    """A bare Git repository that the `go` command has fetched from `url`, whose `HOST/PATH` is `repository`."""
+
+    directory: Path
+    url: str
+    repository: str
 
 
 class ModuleCache:
@@ -54,6 +65,9 @@ class ModuleCache:
         self.directory = directory
         self.download = directory / "cache" / "download"
 
+    def exists(self) -> bool:
+        return os.path.isdir(self.directory)  # noqa: PTH112  # Path.is_dir raises some errors.
+
     def find(self, key: FileKey) -> Path | None:
         """Return the path of the file `key`, or None. Files reached through a symbolic link are ignored."""
         if not os.path.lexists(name := f"{self.download}/{key.url_path}"):  # A miss should not pay for a Path.
@@ -62,14 +76,19 @@ class ModuleCache:
         return path if fs.is_inside(self.download, path) else None
 
     def cloned_repositories(self) -> list[str]:
-        """Return the `HOST/PATH` of each Git repository from which the `go` command has fetched anything. Blocks."""
+        return [clone.repository for clone in self.clones()]
+
+    def clones(self) -> list[Clone]:
+        """Return the clones into which the `go` command has fetched anything, the last one first. Blocks."""
         found = []
         for label in (self.directory / "cache" / "vcs").glob("*.info"):
             with suppress(OSError, ValueError), fs.stream_regular(label) as file:
-                url = urlsplit(file.read(_MAX_CLONE_LABEL).decode().partition(":")[2])  # The text is `git3:URL`.
-                if any(label.with_suffix("").glob("objects/*/*")):
-                    found.append(f"{url.hostname}{url.path.removesuffix('.git')}")
-        return found
+                url = file.read(_MAX_CLONE_LABEL).decode().partition(":")[2]  # The text is `git3:URL`.
+                parts = urlsplit(url)
+                directory = label.with_suffix("")
+                if any(directory.glob("objects/*/*")):
+                    found.append(Clone(directory, url, f"{parts.hostname}{parts.path.removesuffix('.git')}"))
+        return sorted(found, key=lambda clone: -modified_at(clone.directory / "FETCH_HEAD"))
 
     def read_h1(self, key: FileKey) -> str | None:
         """Return the `h1:` hash of a `.mod` file, or the hash that the `go` command recorded for a zip.
@@ -126,6 +145,11 @@ class ModuleCache:
             with suppress(OSError):
                 if stat.S_ISREG(os.lstat(name).st_mode):
                     yield key, Path(name)
+
+    def matching(self, patterns: Patterns) -> list[FileKey]:
+        """Return the module files whose paths match `patterns`, without listing the rest of the cache."""
+        found = walk(self.download, lambda escaped: patterns.may_match_below(unescape_text(escaped)))
+        return [key for key, _ in found if patterns.matches(key.module.path)]
 
     def sizes(self, is_wanted: Callable[[str], bool]) -> dict[FileKey, int]:
         """Return the size of each file whose module path `is_wanted` accepts. This lists the whole cache."""
@@ -283,6 +307,13 @@ class ModuleCacheScanner:
         same = stored is not None and stored.h1 is not None and stored.h1 == row.h1
         proofs = tuple(item for item in stored.evidence if item.proven) if stored is not None and same else ()
         return (*proofs, FromModuleCache(str(self._module_cache.directory)))
+
+
+def is_placeholder_file(key: FileKey, path: Path) -> bool:
+    """Return whether `path`, which has the file `key`, is an `.info` without a time. Blocks briefly."""
+    with suppress(OSError):
+        return key.kind is FileKind.INFO and is_placeholder_info(key.module, read_regular(path, MAX_VERSION))
+    return False
 
 
 def _escaped(module: ModuleVersion) -> str:

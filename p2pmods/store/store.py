@@ -42,7 +42,7 @@ from p2pmods.store.module_cache import ModuleCache, ModuleCacheScanner
 from p2pmods.store.pinned import PinnedFiles
 from p2pmods.store.savings import Savings
 from p2pmods.store.traffic import TrafficRecorder
-from p2pmods.store.trust.evidence import SourceKind
+from p2pmods.store.trust.evidence import Pin, SourceKind
 from p2pmods.store.trust.file_verification import admit
 from p2pmods.store.types import (
     CachedVersion,
@@ -289,6 +289,23 @@ class Store:
         signers = self._core.signers()
         return not stored.evidence or evidence_strength(stored.evidence, signers, stored.key.module.path) > 0
 
+    def satisfies_signers(self, key: FileKey, h1: str) -> bool:
+        """Return whether `signers` and `need` allow this content for a client whose go.sum does not list it."""
+        signers = self._core.signers()
+        if not signers.allowed or self.signed_h1(key) == h1:
+            return True
+        row = self._core.rows.get(key)
+        if row is None or row.h1 != h1:
+            return False
+        without_pins = tuple(item for item in row.evidence if not isinstance(item, Pin))
+        return evidence_strength(without_pins, signers, key.module.path) > 0
+
+    def has_several_contents(self, module: ModuleVersion) -> bool:
+        """Return whether a file of the version is kept with two hashes, as after a moved tag. Raises StoreError."""
+        rows = (self._core.rows.get(FileKey(module, kind)) for kind in (FileKind.MOD, FileKind.ZIP))
+        contents = {(file.key, file.h1) for file in (*rows, *self.pinned.files_for(module)) if file and file.h1}
+        return len(contents) > len({key for key, _ in contents})
+
     def distrusted(self, path: str) -> set[FileKey]:
         """Return the stored files of the module `path` that fail `is_still_trusted`. Blocks. Raises StoreError."""
         signers = self._core.signers()
@@ -458,6 +475,15 @@ class Store:
         """Delete a private file that was kept for teammates, unless a local build has requested it. Blocks."""
         if self.pinned.drop_expendable(key, h1) and key.kind is FileKind.MOD:
             self.copied_manifests.remove(key.module)
+
+    def drop_info(self, key: FileKey, reason: str) -> None:
+        """Delete a stored `.info` file, so that a better one can take its place. Blocks. Raises StoreError."""
+        with self._core.path_lock(key.module.path):
+            row = self._core.rows.get(key)
+            if row is not None and not row.synthesized:
+                fs.remove(row.path)
+                self._core.audit.evicted(row, reason)
+                self._core.forget([row])
 
     def evict(self, candidate: StoredZip, reason: str) -> int:
         """Remove a zip from the store, never from the module cache, and return the number of bytes freed.

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 def fill_module_cache(world: World, directory: Path, module: ModuleVersion = WIDGET) -> Path:
     """Fill a GOMODCACHE as the `go` command would, but without any checksum database record."""
     for kind, data in (
-        (FileKind.INFO, f'{{"Version":"{module.version}"}}'.encode()),
+        (FileKind.INFO, f'{{"Version":"{module.version}","Time":"2024-01-02T03:04:05Z"}}'.encode()),
         (FileKind.MOD, f"module {module.path}\n".encode()),
         (FileKind.ZIP, world.zips[module]),
     ):

@@ -7,4 +7,7 @@ fetches the rest.
 
 `location.py` finds the repository of a project or a command, and `exclusions.py` has the local and the removed ones.
 `source_trees.py` finds the modules of a directory or a commit for `p2pmods get`.
+
+For Go's own module cache, `cache_writer.py` adds files, `cache_history.py` remembers what it has had,
+`clone_infos.py` reads commit times from its clones, and `placeholders.py` removes `.info` files without a time.
 """

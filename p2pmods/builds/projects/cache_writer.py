@@ -18,9 +18,12 @@ import time
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.concurrency.supervision import stop_if_cancelled
 from p2pmods.base.errors import UserError
+from p2pmods.base.system.files import open_for_reading
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.store.corruption_checks import check_file
+from p2pmods.store.datadir.fs import CHUNK_SIZE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -42,26 +45,29 @@ class CacheBeingCleaned(UserError):
 class CacheWriter:
     """Writes to `cache`, unless `is_cleaning` returns that a `go clean -modcache` is running.
 
-    All methods block, and raise OSError or CacheBeingCleaned.
+    Without `may_create`, the cache's own directory must exist. All methods block, and raise OSError or
+    CacheBeingCleaned.
     """
 
-    def __init__(self, cache: ModuleCache, is_cleaning: Callable[[], bool]) -> None:
+    def __init__(self, cache: ModuleCache, is_cleaning: Callable[[], bool], *, may_create: bool = True) -> None:
         self._cache = cache
         self._is_cleaning = is_cleaning
+        self._may_create = may_create
         self._safe_until = -math.inf
 
-    def add(self, key: FileKey, content: Iterable[bytes], h1: str | None) -> None:
-        """Add a module file, unless its hash is not `h1`, if given. Also raises MalformedData or ZipRefused."""
+    def add(self, key: FileKey, content: Iterable[bytes], h1: str | None) -> bool:
+        """Add a module file, or return False if its hash is not `h1`. Also raises MalformedData or ZipRefused."""
         target = self._cache.download / key.url_path
         with self._staged(target, content) as staged:
             with staged.open("rb") as file:
                 actual = check_file(key, staged.stat().st_size, file.fileno()).h1
             if h1 not in (None, actual) or self._cache.recorded_h1(key) not in (None, actual):
-                return
+                return False
             # A `.ziphash` would make `go` trust a leftover directory. Without one, `go` unpacks the zip again.
             if key.kind is FileKind.ZIP and actual and not self._cache.unpacked(key.module).exists():
                 self.add_bytes(f"{key.url_path}hash", actual.encode())
             self._publish(staged, target)
+        return True
 
     def add_bytes(self, name: str, content: bytes) -> None:
         """Add the file `name` below `cache/download`, without checking it."""
@@ -86,7 +92,8 @@ class CacheWriter:
 
     def _make_directory(self, directory: Path) -> None:
         for parent in (*reversed(directory.parents), directory):
-            if not parent.exists():
+            is_allowed = self._may_create or self._cache.directory in parent.parents
+            if is_allowed and not parent.exists():
                 self._require_no_clean()
                 parent.mkdir(exist_ok=True)
 
@@ -106,6 +113,14 @@ class CacheWriter:
             raise CacheBeingCleaned
         # Where listing the processes is slow, it may take at most half of the time.
         self._safe_until = time.monotonic() + max(_GO_START_DURATION, time.thread_time() - started)
+
+
+def read_chunks(path: Path) -> Iterator[bytes]:
+    """Yield the content of a file, in a worker thread that can be canceled. Raises OSError."""
+    with open_for_reading(path) as file:
+        while chunk := file.read(CHUNK_SIZE):
+            stop_if_cancelled()
+            yield chunk
 
 
 def _is_own(directory: Path) -> bool:

@@ -53,6 +53,12 @@ class TrackedModule(NamedTuple):
         return list(filter(None, [self.mod_blob, self.sum_blob]))
 
 
+class GitObject(NamedTuple):
+    id: str
+    kind: str
+    content: bytes
+
+
 @dataclass(frozen=True, slots=True)
 class CommitReader:
     """Runs `git` in a repository. All methods raise UserError."""
@@ -125,18 +131,25 @@ class CommitReader:
 
     async def objects(self, names: Sequence[str]) -> dict[str, bytes]:
         """Return the contents of those of the objects `names` that are files."""
+        found = await self.read_objects(names)
+        return {name: item.content for name, item in found.items() if item.kind == "blob"}
+
+    async def read_objects(self, names: Sequence[str]) -> dict[str, GitObject]:
+        """Return those of the objects `names` that the repository has."""
         request = b"".join(os.fsencode(f"{name}\n") for name in names)
         output = io.BytesIO(await self._git("cat-file", "--batch", stdin=request))
-        found: dict[str, bytes] = {}
+        found: dict[str, GitObject] = {}
         for name in names:
-            _, kind, size = [b"", b"", *output.readline().split()][-3:]
+            object_id, kind, size = [b"", b"", *output.readline().split()][-3:]
             if size.isdigit():  # Otherwise the line ends in "missing".
                 content = output.read(int(size) + 1)[:-1]
-                found |= {name: content} if kind == b"blob" else {}
+                found[name] = GitObject(os.fsdecode(object_id), os.fsdecode(kind), content)
         return found
 
     async def _git(self, *arguments: str, stdin: bytes = b"") -> bytes:
         environ = {name: value for name, value in self.environ.items() if not name.upper().startswith("GIT_")}
+        if self.repository.top == self.repository.git_dir:  # `safe.bareRepository` may forbid its discovery.
+            environ["GIT_DIR"] = "."
         try:
             done = await run_bounded(
                 ["git", "-c", "core.fsmonitor=false", "-C", self.repository.top, *arguments],

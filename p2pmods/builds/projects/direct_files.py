@@ -40,6 +40,15 @@ class GoRoute:
     no_proxy: Patterns
     uses_node: bool
 
+    @classmethod
+    def of(cls, values: Mapping[str, str], *, uses_node: bool) -> GoRoute:
+        """Return the route for the `values` of `go env`."""
+        # This imports trio, which the help of a command must not wait for.
+        from p2pmods.store.module_cache import ModuleCache
+
+        no_proxy = Patterns(values.get("GONOPROXY") or values.get("GOPRIVATE", ""))
+        return cls(ModuleCache(Path(values["GOMODCACHE"])), no_proxy, uses_node)
+
     def is_direct(self, path: str) -> bool:
         return not self.uses_node or self.no_proxy.matches(path)
 
@@ -73,19 +82,13 @@ class GoRoutes:
 
     def of(self, mode: BuildMode) -> GoRoute:
         """Return the route that a build in `mode` would take now. Blocks."""
-        # This imports trio, which the help of a command must not wait for.
-        from p2pmods.store.module_cache import ModuleCache
-
         variables = {**mode.route_variables, "GOPROXY": ""}
         # A mode without a module cache was not recorded from a command, so nothing is known about its environment.
         is_recorded = bool(mode.module_cache)
         values = GoSettings({**self.environ, **variables} if is_recorded else self.environ).emulate_go_env()
         proxies = mode.proxies or local_proxies(values.get("GOPROXY", ""))
-        return GoRoute(
-            ModuleCache(Path(values["GOMODCACHE"])),
-            Patterns(values.get("GONOPROXY") or values.get("GOPRIVATE", "")),
-            uses_node=not is_recorded or not self.is_workstation or any(map(self._is_node, proxies.split("|"))),
-        )
+        uses_node = not is_recorded or not self.is_workstation or any(map(self._is_node, proxies.split("|")))
+        return GoRoute.of(values, uses_node=uses_node)
 
     def repeated(self, mode: BuildMode) -> BuildMode:
         """Return an earlier build's mode, with the usual cache if its own was temporary. Blocks."""

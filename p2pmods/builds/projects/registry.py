@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping
 
     from p2pmods.builds.projects.limits import ProjectLimits
+    from p2pmods.go.gocmd.arguments import GoCommand
     from p2pmods.go.gomod.h1 import GoSum
     from p2pmods.go.gomod.module import ModuleVersion
 
@@ -163,7 +164,7 @@ class Projects:
         self, data: Path, clock: Callable[[], float], limits: ProjectLimits, *, is_followed: bool = False
     ) -> None:
         self.version = 0
-        self.on_git_download: Listeners[[]] = Listeners()  # called after `go` has used Git in one of the projects
+        self.on_git_download: Listeners[[GoCommand]] = Listeners()  # called after a command has used Git
         self.missing: set[str] = set()
         self.exclusions = Exclusions()
         self.platforms: frozenset[str] = frozenset()  # those that teammates use, as GOOS-GOARCH

@@ -8,6 +8,7 @@ location of their command, so that they are forgotten if the user makes that rep
 from __future__ import annotations
 
 import math
+from collections import deque
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import lru_cache
@@ -19,7 +20,8 @@ import trio
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.base.util.bounded_dict import BoundedDict
-from p2pmods.builds.projects.location import UNKNOWN, Location, locate
+from p2pmods.base.util.listeners import Listeners
+from p2pmods.builds.projects.location import UNKNOWN, Location, locate, real_path
 from p2pmods.builds.projects.module_graph import find_tool, graph_of, tool_files
 from p2pmods.builds.projects.project_read_threads import read_all
 from p2pmods.config.private_lists import PrivateLists, decode_lists, encode_lists, without_goproxy
@@ -34,6 +36,7 @@ if TYPE_CHECKING:
     from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.builds.projects.registry import KnownProject, Projects
+    from p2pmods.go.gocmd.arguments import GoCommand
     from p2pmods.proxy.ingest.fetch_result import FetchResult
     from p2pmods.store.module_cache import ModuleCache
 
@@ -87,6 +90,7 @@ class UsedFiles:
         is_wanted: Callable[[], bool] | None,
     ) -> None:
         self.version = 0
+        self.on_served: Listeners[[FetchResult]] = Listeners()  # called for `record_file`, even if nothing is saved
         self._is_wanted = is_wanted
         self._file = data / FILE_NAME
         self._projects = projects
@@ -99,6 +103,7 @@ class UsedFiles:
         self._days: Mapping[tuple[Caller, Need], int] | None = None  # It is replaced, never changed.
         self._served: dict[Session | None, dict[FileKey, str | None]] = {}
         self._tools: BoundedDict[Session, tuple[list[str], float]] = BoundedDict(MAX_RUNNING_TOOLS)
+        self._found: deque[tuple[Caller, Need]] = deque(maxlen=MAX_FILES)  # from `record_cached_tools`
         self._walked: BoundedDict[object, int] = BoundedDict(10 * limits.max_projects)  # the day of each walk
 
     @property
@@ -107,6 +112,7 @@ class UsedFiles:
 
     def record_file(self, session: Session | None, result: FetchResult) -> None:
         """Record that a client on this machine has received a file."""
+        self.on_served.notify(result)
         if self._is_wanted is not None:
             self._served.setdefault(session, {})[result.key] = result.h1
 
@@ -114,6 +120,19 @@ class UsedFiles:
         """Record the arguments of `go run` or `go install`, which do not request the files that they have cached."""
         if self._is_wanted is not None and (tools := [target for target in targets if "@" in target]):
             self._tools[session] = tools, trio.current_time() + TOOL_TIMEOUT
+
+    def record_cached_tools(
+        self, command: GoCommand, cache: ModuleCache, private: tuple[PrivateLists, ...]
+    ) -> list[Need]:
+        """Record and return the files of a command's tools, which `go` may have fetched without the node. Blocks."""
+        tools = filter(None, (find_tool(cache, target) for target in command.tools))
+        needs = [need for tool in tools for need in _cached(cache, tool_files(cache, tool))]
+        if self.is_recording:
+            directory = real_path(command.directory)
+            location = read_all([directory], locate, self._limits.directory_timeout).get(directory, UNKNOWN)
+            caller = _interned(Caller(directory, without_goproxy(private), location))
+            self._found.extend([(caller, need) for need in needs])
+        return needs
 
     def recent(self) -> list[tuple[Caller, Need]]:
         """Return the uses that teammates may learn of, the most recent first. Blocks."""
@@ -150,7 +169,7 @@ class UsedFiles:
         before, self._seen = self._seen, {project.directory: project for project in self._projects.all()}
         built = [project for name, project in self._seen.items() if before.get(name) is not project]
         exclusions, self._exclusions = self._exclusions, self._projects.exclusions
-        has_news = served or tools or built or exclusions is not self._exclusions
+        has_news = served or tools or self._found or built or exclusions is not self._exclusions
         async with self._updating:
             if has_news and self.is_recording:
                 await trio.to_thread.run_sync(self._add, served, tools, built)
@@ -175,6 +194,8 @@ class UsedFiles:
             for session, files in served.items()
             for key, h1 in files.items()
         }
+        while self._found:
+            new[self._found.popleft()] = today
         if (cache := self._module_cache) is not None:
             for caller, target in tools:
                 if (tool := find_tool(cache, target)) and self._is_first_walk((caller, tool), today):

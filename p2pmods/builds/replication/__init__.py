@@ -8,7 +8,10 @@ projects and copies the teammates' ones:
 - `toolchains.py` chooses the Go toolchains that this machine would need for them, which `keeper.py` fetches.
 - `copier.py` downloads the files from peers. `seed_queue.py` gives it the extra files that peers ask a seed to copy.
 
-`cache_filler.py` puts the private modules that `go` gets from Git into Go's own module cache.
+`cache_filler.py` puts the private modules that `go` gets from Git into Go's own module cache, and
+`cache_collector.py` stores those that `go` has fetched. `cache_observer.py` tells both what the caches have, and
+`cache_needs.py` what they should have.
+
 `extras.py` lists the files that are kept besides those of projects, and `private_copies.py` evicts private ones.
 `gate.py` decides when any of this may run, and `teammates.py` when a missing file is worth another attempt.
 """

@@ -308,7 +308,9 @@ class Keeper:
         teammate's manifest the first one that this node has accepted.
         """
         key, h1 = request.key, request.h1
-        if may_copy and self._copier is not None and not self._fetcher.local_files.is_held(key):
+        local = self._fetcher.local_files
+        is_here = local.is_held(key) and local.has_usable(key, h1)  # After a moved tag, it may have another hash.
+        if may_copy and self._copier is not None and not is_here:
             if h1 and await self._copier.copy_own_private(key, h1):
                 return self._inventory.pinned_size(key, h1) or 0
             if key.kind is FileKind.ZIP:

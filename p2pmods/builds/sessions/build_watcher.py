@@ -124,7 +124,7 @@ class BuildWatcher:
 
     async def _watch_downloads(self, tasks: Tasks, limits: ProjectLimits) -> None:
         """Record the project of each command that gets modules from Git by itself. Runs until canceled."""
-        scanner = BuildScanner(self._environ, limits.directory_timeout, _downloads_for_project)
+        scanner = BuildScanner(self._environ, limits.directory_timeout, _may_download)
         while True:
             await self._clones_used.wait()
             self._clones_used = trio.Event()
@@ -135,11 +135,12 @@ class BuildWatcher:
         """Record the command's project, and report when its downloads are over."""
         if not self._adds_project(download):
             return
-        await self._go_sessions.record_build(download.command, download.program)
+        if download.command.loads_project:
+            await self._go_sessions.record_build(download.command, download.program)
         while await trio.to_thread.run_sync(download.is_compiling):
             if await wait_for_exit(download.process, limits.build_poll_interval):
                 break
-        self._go_sessions.record_git_download()
+        self._go_sessions.record_download_from_git(download.command)
 
     async def _watch_projects(self, tasks: Tasks, limits: ProjectLimits) -> None:
         """Record the project of each new build, and track the build without a history. Runs until canceled."""
@@ -195,7 +196,9 @@ class BuildWatcher:
         """Start the tasks for a new build. `period` is its entry for the history, unless packages are not shared."""
         finished = trio.Event()
         urls = self._node_urls(build)
-        if self._project_limits is not None and self._adds_project(build):
+        if self._project_limits is not None and build.command.tools:  # Its use of a clone may go unnoticed.
+            tasks.start_soon(self._follow_download, build, self._project_limits)
+        elif self._project_limits is not None and self._adds_project(build):
             tasks.start_soon(self._go_sessions.record_build, build.command, build.program)
         if period is not None:
             self._cache.history.add(period)
@@ -269,9 +272,8 @@ class BuildWatcher:
         return await describe_build(go, command, self._cache.scratch, self._limits)
 
 
-def _downloads_for_project(command: GoCommand) -> bool:
-    may_download = command.name in ("get", "list") or command.name.startswith(("mod ", "work "))
-    return compiles(command) or (may_download and command.loads_project)
+def _may_download(command: GoCommand) -> bool:
+    return compiles(command) or command.name in ("get", "list") or command.name.startswith(("mod ", "work "))
 
 
 def _find_builds(scanner: BuildScanner, expected: int) -> list[RunningBuild]:

@@ -46,13 +46,15 @@ MAX_NAMED: Final = 10  # Names in one line, and lines about what was not covered
 class Coverage:
     """The `directories` of the modules and the `refs` that were covered, and the reason for each one that was not.
 
-    `current_sums` are the go.sum files of the working tree, and of the fetched upstream of the current branch.
+    `current_sums` are the go.sum files of the working tree, and `incoming_sums` those that only the fetched upstream
+    of the current branch has.
     """
 
     directories: list[str] = field(default_factory=list)
     refs: list[str] = field(default_factory=list)
     omitted: dict[str, str] = field(default_factory=dict)
     current_sums: list[GoSum] = field(default_factory=list)
+    incoming_sums: list[GoSum] = field(default_factory=list)
 
     def print_covered(self) -> None:
         if self.directories and (len(self.directories) > 1 or self.refs or self.omitted):
@@ -88,7 +90,7 @@ class RepositoryGet:
         self._prefetcher = prefetcher
         self._coverage = coverage
         self._problems: dict[int, str] = {}  # for each distinct state of a module; "" if it is covered
-        self._is_current = True  # whether the go.sum files that are being covered belong in `current_sums`
+        self._sums = coverage.current_sums  # the list for the go.sum files that are being covered
         self._files_before, self._bytes_before = prefetcher.downloaded()
 
     def run(self, *, has_branches: bool) -> dict[str, str]:
@@ -128,7 +130,7 @@ class RepositoryGet:
         with scratch_directory("commit") as scratch:
             copy = CommitCopy(reader, scratch.resolve())
             for ref in chosen:
-                self._is_current = ref.target in incoming
+                self._sums = self._coverage.incoming_sums if ref.target in incoming else []
                 problems = self._cover_commit(copy, ref, copy.top / below)
                 new = {name: text for name, text in problems.items() if text and text != in_working_tree.get(name)}
                 self._coverage.omitted |= {f"{name} on {ref.short_name}": text for name, text in new.items()}
@@ -168,8 +170,7 @@ class RepositoryGet:
         if state not in self._problems:
             self._check_limits()
             plan = plan_module(file, work)
-            if self._is_current:
-                self._coverage.current_sums += plan.sums.values()
+            self._sums.extend(plan.sums.values())
             self._problems[state] = self._prefetcher.cover(plan, work)
         return self._problems[state]
 

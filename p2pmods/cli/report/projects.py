@@ -35,12 +35,22 @@ def project_lines(report: ProjectsReport, *, is_running: bool, needs_start: bool
     readable = [item for item in projects if item.get("exists") and not item.get("problem")]
     is_missing = any(item["missing"] > item.get("refused", 0) for item in readable)
     advice = f"to download a project's missing files now, run `{suggest('get .')}` in its directory" * is_missing
+    if any(item.get("direct", 0) > item.get("refused", 0) for item in readable):
+        notes.append(not_restored_note())
     lines = table([("DIRECTORY", "OFFLINE BUILD", "COPIES", "LAST USED"), *rows])
     return [
         *lines,
         *(["", *notes] if notes else []),
         *hint_lines(advice, start_advice() * needs_start),
     ]
+
+
+def not_restored_note() -> str:
+    """Return the explanation for missing files that `go` does not request from the node."""
+    return (
+        "The node does not refill Go's module cache after `go clean -modcache`. "
+        f"During an outage, run `{suggest('get .')}` first, or build with `{suggest('run -- go build')}`."
+    )
 
 
 def start_advice() -> str:

@@ -92,14 +92,19 @@ class GoCommand:
         return not (is_about_modules and self.targets and "all" not in self.targets)
 
     @property
+    def tools(self) -> list[str]:
+        """The targets of `go install` or `go run` that have a version, and so are built outside any project."""
+        targets = self.targets if self.name in ("install", "run") else ()
+        return [target for target in targets if "@" in target and not target.startswith(".")]
+
+    @property
     def gowork(self) -> str:
         """The value of GOWORK that is in effect for this command."""
         return "off" if self.name in _WITHOUT_WORKSPACE else self.settings.get("GOWORK") or "auto"
 
     def find_files(self) -> GoFiles | None:
         """Return the files of the command's project, or None. Raises UserError if a go.work cannot be read."""
-        has_version = any("@" in target and not target.startswith(".") for target in self.targets)
-        if (has_version and self.name in ("install", "run")) or not self.directory.is_dir():
+        if self.tools or not self.directory.is_dir():
             return None
         files = find_go_files(self.directory, {"GOWORK": self.gowork})
         name = self.flags.get("modfile", "")

@@ -24,7 +24,6 @@ _MAX_NESTING: Final = 64  # Objects and lists in one .info. The `go` command wri
 MAX_VERSION: Final = 4096  # Characters. A version becomes part of a URL and of a file name.
 MAX_SHARED_ORIGIN: Final = 4096  # Bytes of JSON. An Origin typically has about 150.
 
-_ZERO_TIME: Final = "0001-01-01T00:00:00Z"
 _RFC3339: Final = re.compile(
     r"([0-9]{4}-[0-9]{2}-[0-9]{2}T(?!24)[0-9]{2}:[0-9]{2}:[0-9]{2})"  # Unlike Go, newer Pythons accept 24:00:00.
     r"(?:\.[0-9]{1,32})?(?:Z|([+-])([0-9]{2}):([0-9]{2}))"
@@ -131,7 +130,8 @@ def synthesize_info(module: ModuleVersion) -> Info:
 
 def placeholder_infos(module: ModuleVersion) -> tuple[bytes, bytes]:
     """Return the `.info` without a time, as a node synthesizes it and as `go` then saves it."""
-    return format_info(Info(module.version)), format_info(Info(module.version, _ZERO_TIME))
+    version = module.version.encode()  # A valid version needs no escaping.
+    return b'{"Version":"%s"}' % version, b'{"Version":"%s","Time":"0001-01-01T00:00:00Z"}' % version
 
 
 def is_placeholder_info(module: ModuleVersion, data: bytes) -> bool:

@@ -31,7 +31,7 @@ def unescape_path(escaped: str) -> str:
     """Reverse `escape_path`. Raises InvalidPath for an invalid escape or an invalid module path."""
     if not _ESCAPED.fullmatch(escaped):
         raise InvalidPath(escaped, "invalid escaped module path")
-    path = _unescape(escaped)
+    path = unescape_text(escaped)
     check_path(path)
     return path
 
@@ -50,7 +50,7 @@ def unescape_version(escaped: str) -> str:
     """Reverse `escape_version`. Raises InvalidVersion for an invalid escape or an invalid file name."""
     if not _ESCAPED.fullmatch(escaped):
         raise InvalidVersion("", escaped, "invalid escaped version")
-    version = _unescape(escaped)
+    version = unescape_text(escaped)
     _check_version_element(version)
     return version
 
@@ -66,7 +66,8 @@ def _escape(text: str) -> str:
     return _UPPER.sub(lambda found: "!" + found[0].lower(), text)
 
 
-def _unescape(text: str) -> str:
+def unescape_text(text: str) -> str:
+    """Undo the escaping of capital letters, without checking the result."""
     return _BANG.sub(lambda found: found[1].upper(), text)
 
 

@@ -102,6 +102,11 @@ class Patterns:
         """Return whether any pattern matches a prefix of `path` that consists of whole elements."""
         return self._globs is not None and _matches(self._globs, path)
 
+    def may_match_below(self, path: str) -> bool:
+        """Return False if no pattern matches `path` or any longer path that starts with its elements."""
+        globs = () if self._globs is None else self._globs.items
+        return any(glob.slashes > path.count("/") or glob.matches(path) for glob in globs)
+
     def __bool__(self) -> bool:
         return self._globs is not None
 

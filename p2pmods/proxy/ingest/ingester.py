@@ -49,15 +49,16 @@ from p2pmods.base.errors import (
 )
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.config.policy.marks import VersionRefused
-from p2pmods.go.gomod.info import shared_info
+from p2pmods.go.gomod.info import is_placeholder_info, shared_info
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.proxy.alarms.raising import Alarms, ChecksumMismatch
-from p2pmods.proxy.ingest.fetch_result import FetchResult, synthesized_info
+from p2pmods.proxy.ingest.fetch_result import FetchResult, NotInModuleCache, synthesized_info
 from p2pmods.proxy.ingest.spool import Spool
 from p2pmods.proxy.ingest.write_behind import result_from
 from p2pmods.store.files.temp import TempFile
 from p2pmods.store.index.unused_files import Origin
+from p2pmods.store.module_cache import is_placeholder_file
 from p2pmods.store.trust.evidence import Pin, Source, SourceKind, SumdbProof
 from p2pmods.store.trust.file_verification import (
     CheckedFile,
@@ -127,6 +128,8 @@ class Ingester:
 
     async def ingest_metadata(self, key: FileKey, data: bytes, source: Source, h1: str | None = None) -> FetchResult:
         """Verify and store an `.info` or `.mod`. `h1` is its hash in the requesting command's go.sum, if known."""
+        if key.kind is FileKind.INFO and source.kind is SourceKind.PEER and is_placeholder_info(key.module, data):
+            return synthesized_info(key)  # Storing it would keep the node from ever getting the real time.
         return await self.ingest_checked(self._check_metadata(key, data, source), data, source, h1)
 
     async def ingest_zip(
@@ -217,6 +220,8 @@ class Ingester:
 
     async def ingest_from_module_cache(self, key: FileKey, path: Path, source: Source) -> FetchResult:
         """Verify a file in Go's module cache and link it into the store."""
+        if is_placeholder_file(key, path):
+            raise NotInModuleCache(source.id, "the `.info` file has no time")
         try:
             check = self._store.pinned.check
             checked, _ = await trio.to_thread.run_sync(check, key, path, limiter=self._hashing_limiter)

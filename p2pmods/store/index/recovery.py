@@ -25,7 +25,7 @@ from p2pmods.store.types import Alarm, RefusedFile, StoredFile
 
 if TYPE_CHECKING:
     import sqlite3
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
     from pathlib import Path
 
     from p2pmods.store.limits import StoreLimits
@@ -75,16 +75,19 @@ def placeholder_row(layout: Layout, key: FileKey, now: float) -> StoredFile:
     return StoredFile(key, layout.file(key), 0, "", None, source, (), "")
 
 
-def walk(modules: Path) -> Iterator[tuple[FileKey, str]]:
+def walk(modules: Path, is_wanted: Callable[[str], bool] | None = None) -> Iterator[tuple[FileKey, str]]:
     """Yield the key and path of each module file under a directory with the layout of `cache/download`.
 
-    Symbolic links to directories are not followed.
+    Symbolic links to directories are not followed. Nor are directories whose escaped module path fails `is_wanted`.
     """
     root = str(modules)
     for directory, subdirectories, names in os.walk(root):
         subdirectories[:] = [name for name in subdirectories if name != "sumdb" or directory != root]
         parent, _, last = directory.rpartition(os.sep)
         if last != VERSIONS_DIR:
+            if is_wanted is not None:
+                prefix = f"{directory}/"[len(root) + 1 :].replace(os.sep, "/")
+                subdirectories[:] = [name for name in subdirectories if is_wanted(prefix + name)]
             continue
         subdirectories.clear()
         for key, name in parse_names(parent[len(root) + 1 :].replace(os.sep, "/"), names):

@@ -41,6 +41,12 @@ def test_a_file_that_go_writes_meanwhile_stays(cache):
     assert cache.find(key).read_bytes() == b"module theirs\n"
 
 
+def test_the_background_creates_no_cache(cache):
+    with pytest.raises(FileNotFoundError):
+        CacheWriter(cache, lambda: False, may_create=False).add(ZIP, [CONTENT], None)
+    assert not cache.directory.exists()
+
+
 def test_a_leftover_directory_does_not_become_trusted(cache):
     cache.unpacked(WIDGET).mkdir(parents=True)
     CacheWriter(cache, lambda: False).add(ZIP, [CONTENT], None)

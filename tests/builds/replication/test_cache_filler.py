@@ -5,20 +5,25 @@ from __future__ import annotations
 import random
 import shutil
 from dataclasses import replace
-from itertools import count
+from uuid import uuid4
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from p2pmods.builds.projects import cache_history
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.replication.cache_filler import CacheFiller
 from p2pmods.config import off_record
+from p2pmods.go.gocmd.arguments import GoCommand
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.protocol.identity.key import node_id
 from p2pmods.store.module_cache import ModuleCache
-from tests.builds.projects.samples import HASH, add_project, project_files, write_files
+from tests.builds.projects.samples import HASH, QUICK, add_project, project_files, write_files
 from tests.builds.replication.replicas import has, start, wait_kept
 from tests.mesh.private_modules import LIB, fetch_statuses
 from tests.polling import wait_until
+from tests.sessions import command, go_sum
 from tests.store.module_caches import add_file, fill_module_cache
 from tests.world import WIDGET, zip_h1
 
@@ -27,29 +32,40 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def cache(world):
+    (world.directory / "mod").mkdir()
     return ModuleCache(world.directory / "mod")
 
 
 @pytest.fixture
 def settle(monkeypatch):
-    """A function that waits for whole rounds of the only filler, which then runs whether or not anything changes."""
-    rounds = count()
-    started = []
+    """A function that waits for whole rounds of the newest filler. All run whether or not anything changes."""
+    calls = {}
+    create = CacheFiller.__init__
 
-    def new_state(_filler):
-        started.append(next(rounds))
-        return started[-1]
+    def register(filler, *arguments, **keywords):
+        calls[filler] = 0
+        create(filler, *arguments, **keywords)
+
+    def new_state(filler):
+        calls[filler] += 1
+        return calls[filler]
 
     async def wait():
-        before = len(started)
-        await wait_until(lambda: len(started) > before + 4)
+        *_, filler = calls
+        before = calls[filler]
+        await wait_until(lambda: calls[filler] > before + 4)
 
+    monkeypatch.setattr(CacheFiller, "__init__", register)
     monkeypatch.setattr(CacheFiller, "_state", new_state)
     return wait
 
 
 def via_git(cache):
     return {"goprivate": "corp.example", "goenv": "off", "module_cache": str(cache.directory)}
+
+
+def environ(cache):
+    return {"GOPRIVATE": "corp.example", "GOENV": "off", "GOMODCACHE": str(cache.directory)}
 
 
 def zips(cache):
@@ -79,9 +95,7 @@ async def test_what_go_has_fetched_reaches_the_module_cache_of_a_teammate(world,
     await wait_until(lambda: has(ann, unlisted, "info"))
     write_files(await add_project(world, bob, mode=via_git(cache)), files)
     expected = {key: path.read_bytes() for key, path in own.scan()}
-    for name in ("cleaned", "cleaned again"):
-        await wait_until(lambda: {key: path.read_bytes() for key, path in cache.scan()} == expected)
-        cache.directory.rename(world.directory / name)
+    await wait_until(lambda: {key: path.read_bytes() for key, path in cache.scan()} == expected)
 
 
 async def test_a_version_from_git_is_kept_as_soon_as_its_command_ends(world, cache):
@@ -92,7 +106,7 @@ async def test_a_version_from_git_is_kept_as_soon_as_its_command_ends(world, cac
         directory = await add_project(world, node, mode=via_git(cache))
         fill_module_cache(world, cache.directory, LIB)
         write_files(directory, project_files(world, LIB))
-        node.node.commands.projects.projects.on_git_download.notify()
+        node.node.commands.projects.projects.on_git_download.notify(GoCommand(directory, ["get"], environ(cache)))
         await wait_until(lambda: has(node, LIB) and has(node, LIB, "mod"))
 
 
@@ -123,11 +137,11 @@ async def test_exactly_the_undisputed_and_allowed_pins_are_added(world, cluster,
         await wait_kept(node, module)
     off = node.node.config.data / off_record.FILE_NAME
     projects = [await add_project(world, node, name=name, mode=via_git(cache)) for name in "ab"]
-    removed = set()
+    removed, had = set(), set()
     for _ in range(2):
         off.touch()
         await settle()
-        shutil.rmtree(cache.directory, ignore_errors=True)
+        before = zips(cache)
         pinned, moved = set(), set()
         for directory in projects:
             used = choices.sample(versions, 7)
@@ -141,10 +155,11 @@ async def test_exactly_the_undisputed_and_allowed_pins_are_added(world, cluster,
         await node.control("POST", "rm", {"modules": [str(blocked)]})
         removed.add(blocked)
         await settle()
-        assert not cache.directory.exists()
+        assert zips(cache) == before
         off.unlink()
         await settle()
-        assert zips(cache) == pinned - moved - removed
+        had |= pinned - moved - removed
+        assert zips(cache) == had
 
 
 async def test_a_version_that_go_has_fetched_gets_no_placeholder(world, cluster, cache, settle):
@@ -156,3 +171,147 @@ async def test_a_version_that_go_has_fetched_gets_no_placeholder(world, cluster,
     await wait_until(lambda: has(node, LIB))
     await settle()
     assert not info.exists()
+
+
+def clean(cache):
+    cache.directory.rename(cache.directory.with_name(f"deleted-{uuid4()}"))
+
+
+def start_alone(cluster, cache):
+    """Start a node that gets its copies from a corporate proxy, which stands in for teammates."""
+    settings = {"no_proxy": "", "no_sumdb": "corp.example", "mesh": False}
+    return cluster.start("ann", replicate="own", module_cache=str(cache.directory), **settings)
+
+
+@pytest.mark.parametrize("seed", range(2))
+async def test_what_the_user_has_deleted_stays_deleted(world, cluster, cache, settle, seed):
+    """The user works while the node runs, while it is stopped, and while it has no history, as before an upgrade."""
+    choices = random.Random(seed)
+    world.limits = replace(world.limits, projects=replace(QUICK, poll_interval=0.03))
+    node = await start_alone(cluster, cache)
+    history = node.node.config.data / cache_history.FILE_NAME
+    directory = await add_project(world, node, mode=via_git(cache))
+    required, deleted = [], set()
+
+    def pull():
+        required.append(world.publish(ModuleVersion(f"corp.example/Lib{len(required)}", "v1.0.0"), recorded=False))
+        write_files(directory, project_files(world, *required))
+        return required[-1]
+
+    def go_get():
+        fill_module_cache(world, cache.directory, pull())
+
+    go_get()
+    for situation in choices.sample(["running", "running", "stopped", "upgraded", "damaged"], 5):
+        await settle()
+        if situation != "running":
+            await cluster.stop(node)
+        go_get()
+        deleted |= zips(cache)
+        doomed = choices.choice([cache.directory, cache.download, cache.download / "corp.example"])
+        doomed.rename(world.directory / f"deleted-{len(required)}")
+        if choices.random() < 0.6:
+            go_get()
+        exists = cache.directory.exists()
+        if situation == "upgraded":
+            history.unlink()
+        elif situation == "damaged":
+            history.write_text(choices.choice(["", "[]", '{"anywhere": "", "caches": {}}']))
+        if situation != "running":
+            node = await start_alone(cluster, cache)
+        await wait_until(lambda node=node: all(has(node, module) for module in required))
+        await settle()
+        assert cache.directory.exists() == exists
+        go_get()
+        await settle()
+        pull()
+        await wait_until(lambda: required[-1] in zips(cache))
+        assert deleted.isdisjoint(key.module for key, _ in cache.scan())
+
+
+@pytest.mark.parametrize("is_upgrade", [False, True])
+async def test_a_version_that_no_project_needed_at_the_time_stays_deleted(world, cluster, cache, settle, is_upgrade):
+    node = await start_alone(cluster, cache)
+    directory = await add_project(world, node, mode=via_git(cache))
+    fill_module_cache(world, cache.directory, world.publish(LIB, recorded=False))
+    await fetch_statuses(node, LIB)
+    await settle()
+    await cluster.stop(node)
+    shutil.rmtree(cache.download)
+    if is_upgrade:
+        (node.node.config.data / cache_history.FILE_NAME).unlink()
+    await start_alone(cluster, cache)
+    await settle()
+    write_files(directory, project_files(world, LIB))
+    await settle()
+    assert not cache.download.exists()
+
+
+async def test_a_new_version_waits_until_go_has_created_the_cache(world, cluster, cache, settle):
+    clean(cache)
+    node = await start_alone(cluster, cache)
+    await add_project(world, node, world.publish(LIB, recorded=False), mode=via_git(cache))
+    await wait_until(lambda: has(node, LIB))
+    await settle()
+    assert not cache.directory.exists()
+    cache.directory.mkdir()
+    await wait_until(lambda: zips(cache) == {LIB})
+
+
+@pytest.mark.parametrize("download", ["from the node", "from Git"])
+async def test_a_first_download_that_is_cleaned_at_once_stays_deleted(world, cluster, cache, settle, download):
+    clean(cache)  # The node never gets to see the cache with the version.
+    node = await start_alone(cluster, cache)
+    directory = await add_project(world, node, world.publish(LIB, recorded=False), mode=via_git(cache))
+    await wait_until(lambda: has(node, LIB))
+    if download == "from Git":
+        node.node.commands.projects.projects.on_git_download.notify(GoCommand(directory, ["get"], environ(cache)))
+    else:
+        await fetch_statuses(node, LIB)
+    await settle()
+    cache.directory.mkdir()
+    await settle()
+    assert not cache.download.exists()
+
+
+@pytest.mark.parametrize(("is_listed", "need"), [(True, 1), (True, 2), (False, 1)])
+async def test_only_copies_with_enough_trusted_signatures_are_added(world, cluster, cache, settle, is_listed, need):
+    unsigned = world.publish(ModuleVersion("corp.example/draft", "v1.0.0"), recorded=False)
+    world.publish(LIB, recorded=False)
+    ann = await start(cluster, "ann", module_cache=str(fill_module_cache(world, world.directory / "own", unsigned)))
+    await fetch_statuses(ann, LIB)
+    await wait_until(lambda: (signed := ann.node.store.manifests.read(LIB)) and signed.manifest.zip_h1)
+    for module in (LIB, unsigned):
+        world.upstream.remove(module)
+    signers = [node_id(Ed25519PrivateKey.generate()), *[ann.node_id] * is_listed]
+    bob = await start(cluster, "bob", ann, module_cache=str(cache.directory), signers=signers, need=need)
+    await add_project(world, bob, LIB, unsigned, mode=via_git(cache))
+    await wait_until(lambda: len(bob.node.store.pinned.hashes()) == 4)
+    expected = {LIB} if is_listed and need == 1 else set()
+    await wait_until(lambda: zips(cache) >= expected)
+    await settle()
+    assert {key.module for key, _ in cache.scan()} == expected
+
+
+async def test_after_a_moved_tag_each_go_sum_gets_its_own_content(world, cluster, cache):
+    ann = await start(cluster, "ann", module_cache=str(cache.directory))
+    bob = await start(cluster, "bob", ann)
+    key, contents = FileKey(LIB, FileKind.ZIP), {}
+    for year in (b"2024", b"2025"):
+        world.publish(LIB, b"package lib // %s\n" % year, recorded=False)
+        world.upstream.remove(LIB)
+        contents[go_sum(world, LIB)] = world.zips[LIB]
+        clean(cache)
+        fill_module_cache(world, cache.directory, LIB)
+        info = dated_info(LIB).replace(b"2024", year)
+        add_file(cache, FileKey(LIB, FileKind.INFO), info)
+        await add_project(world, ann, LIB, name=year.decode(), mode=via_git(cache))
+        await wait_until(lambda: bob.node.store.pinned.has(key, zip_h1(LIB, world.zips[LIB])))
+        await wait_kept(ann, LIB)
+        assert (await ann.file(LIB, "info")).content == info
+    clean(cache)
+    for node in (ann, bob):
+        for sums, content in contents.items():
+            get = await command(node, sums)
+            assert (await get(LIB, "zip")).content == content
+        await cluster.stop(node)

@@ -111,7 +111,7 @@ async def test_command_that_only_talks_to_git_adds_its_project(world, monkeypatc
     environ = {"PATH": f"{git.parent}:{os.environ['PATH']}", "GOMODCACHE": str(cache)}
     async with world.node(replicate="own", environ=environ) as node:
         ended = []
-        node.node.commands.projects.projects.on_git_download.append(lambda: ended.append(True))
+        node.node.commands.projects.projects.on_git_download.append(ended.append)
         for name in ("first", "after-clean"):
             ended.clear()
             mine = project(world, [], name)

@@ -44,7 +44,7 @@ from p2pmods.cli.go.shell_route import shell_mode, shell_proxies, shell_route, s
 from p2pmods.cli.options import complete_files, data_option, json_option
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import short_node_id
-from p2pmods.cli.report.projects import start_advice
+from p2pmods.cli.report.projects import not_restored_note, start_advice
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.module_counts import count_files, count_parts, counted_files, join_with_and
 from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, first_few, hint_lines, plural, table, warn
@@ -443,6 +443,7 @@ def format_verdict(verdict: BuildVerdict, directory: Path, peer_names: Mapping[s
         return [*lines, *notes, "hint: run that build again while you are online"]
     if verdict.direct:
         notes.append("With your GOPROXY and GONOPROXY settings, `go` does not request these files from the node.")
+        notes.append(not_restored_note())
     if verdict.direct_hint:
         return [*lines, *notes, *hint_lines(verdict.direct_hint)]
     if reasons.keys() >= set(missing):

@@ -75,8 +75,8 @@ class GetOutcome:
 @json_option
 @with_settings
 def get(flags: Mapping[str, object], targets: Sequence[str], *, build: bool = False, as_json: bool) -> int:
-    """Downloads modules into the node's cache, so that you and your peers can build offline later. Modules that `go`
-    does not request from the node also go into Go's module cache. It does not change go.mod.
+    """Downloads modules into the node's cache, so that you and your peers can build offline later. Except in CI and
+    on a server, a project's modules also go into Go's module cache. It does not change go.mod.
 
     TARGET is a project directory (default: the current directory), a MODULE[@VERSION], or a go.mod, go.sum or
     go.work file. Outside CI, a directory includes the modules below it, and their recent branches and tags.
@@ -187,8 +187,7 @@ def fetch_targets(
     This waits for the files to be verified against the checksum database. A CI job whose node outlives this command
     does not wait for the files that go.sum lists, unless `must_prove` is set. With `unblocks`, a target that is an
     exact MODULE@VERSION lifts `p2pmods rm`. Toolchains are also downloaded for `platforms`. After the block, this
-    prints what was not covered. With `is_for_go`, the files that `go` would not request from the node also go into
-    Go's module cache, except in CI and on a server.
+    prints what was not covered. With `is_for_go`, files also go into Go's module cache, except in CI and on a server.
     """
     from p2pmods.cli.go.shell_route import shell_route, shell_routes
     from p2pmods.cli.modules.get_direct import add_direct_files
@@ -230,10 +229,13 @@ def fetch_targets(
                 files = [key for key in files if pins.request_h1(key) is None]
             unproven = _prove(node, files, is_offline=is_offline)
             if is_for_go and not is_ci_job():
-                routes = shell_routes(load_settings(flags, show_notices=False), node)
+                config = load_settings(flags, show_notices=False)
+                routes = shell_routes(config, node)
                 if routes.is_workstation:
                     route = shell_route(routes, is_running=node.outlives_command)
-                    failed = add_direct_files(route, session, plan, prefetcher, coverage.current_sums) | failed
+                    # With `signers`, an unmerged go.sum must not decide what other projects get.
+                    sums = coverage.current_sums + ([] if config.signers else coverage.incoming_sums)
+                    failed = add_direct_files(route, session, plan, prefetcher, sums) | failed
         yield GetOutcome(session, failed, unproven, node, list(plan.projects), is_offline, coverage)
         if not failed or coverage.omitted.keys() - map(str, plan.projects):  # Otherwise the failures say it all.
             coverage.print_omitted()

@@ -84,3 +84,15 @@ async def test_get_does_not_rely_on_a_stopped_node(ann, project):
     assert "hint" not in await succeeds(ann, "check", cwd=project)
     await shell(ann, "go build; go clean -modcache", project)
     assert "only from a running node" in await succeeds(ann, "check", cwd=project)
+
+
+async def test_get_prepares_a_sandbox_that_cannot_reach_the_node(ann, project):
+    await succeeds(ann, "get", ".", cwd=project, **USES_NODE)
+    await shell(ann, EVERYDAY, project, **UNREACHABLE)
+
+
+async def test_projects_and_check_name_the_way_out_after_a_clean(ann, project):
+    await succeeds(ann, "get", ".", cwd=project)
+    await shell(ann, "go clean -modcache", project)
+    for text in (await succeeds(ann, "projects"), await fails(ann, "check", cwd=project)):
+        assert all(words in text for words in ("go clean -modcache", " get .", " run ")), text

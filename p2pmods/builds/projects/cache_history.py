@@ -1,0 +1,146 @@
+"""Remembers which private files each of Go's module caches has had, in DATA/cache-history.json.
+
+People delete a version to get rid of it, usually because its tag has moved. A missing file looks the same whether it
+was deleted or never downloaded, so only this history keeps the node from putting the old content back.
+
+The node does not see everything. It may be stopped, or a file may come and go between two looks. So it also notes one
+file of each cache, the *witness*. If that is gone or has been written again, the cache was cleaned, and may have had
+any file that the working trees need. A missing or damaged history is replaced on similar assumptions.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import chain
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import structlog
+
+from p2pmods.base.system.files import modified_at
+from p2pmods.base.system.state_files import BrokenFile, read_json
+from p2pmods.config.secret_files import write_private_json
+from p2pmods.go.gomod.module import FileKind
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterable
+    from pathlib import Path
+
+    from p2pmods.go.gomod.module import FileKey
+    from p2pmods.store.module_cache import ModuleCache
+
+FILE_NAME: Final = "cache-history.json"
+MAX_FILE_SIZE: Final = 64 << 20  # bytes; about a million files
+MAX_CACHES: Final = 256  # Beyond this, the files of the oldest cache count for every cache.
+
+log = structlog.get_logger()
+
+
+class _Witness(NamedTuple):
+    path: str
+    modified: int
+
+    def is_intact(self) -> bool:
+        return modified_at(self.path) == self.modified
+
+
+@dataclass(slots=True)
+class CacheRecord:
+    """The names of the files that one cache has had, and its witness unless it was empty. The methods block."""
+
+    files: set[str] = field(default_factory=set)
+    witness: _Witness | None = None
+
+    def was_cleaned(self) -> bool:
+        """Return whether the cache has been cleaned since the last call of `update`."""
+        return self.witness is not None and not self.witness.is_intact()
+
+    def update(self, cache: ModuleCache, present: Collection[FileKey]) -> bool:
+        """Record the private files that are `present`, choose a new witness, and return `was_cleaned` up to now."""
+        self.files.update(map(str, present))
+        witness = _choose_witness(cache, present)
+        was_cleaned = self.was_cleaned()  # In this order, one of the two witnesses sees every clean.
+        self.witness = witness
+        return was_cleaned
+
+
+def _choose_witness(cache: ModuleCache, private: Collection[FileKey]) -> _Witness | None:
+    """Return a go.mod, which `go` never rewrites. A private one is best, because users may delete only those."""
+    for key in chain(sorted(private), (key for key, _ in cache.scan())):
+        path = str(cache.download / key.url_path)
+        if key.kind is FileKind.MOD and (modified := modified_at(path)):
+            return _Witness(path, modified)
+    return None
+
+
+class CacheHistory:
+    """The records of all caches. Not thread-safe. The constructor and the methods block.
+
+    If no history was saved, `assumed` returns the names of the files that any cache may have had.
+    """
+
+    def __init__(self, data: Path, assumed: Callable[[], Iterable[str]]) -> None:
+        self._file = data / FILE_NAME
+        saved = _read(self._file)
+        self._anywhere, self._records = saved or (set(assumed()), {})
+        self._saved_state = self._state() if saved else None
+
+    def record(self, cache: ModuleCache) -> CacheRecord:
+        """Return the record of a cache, under any of its names. Call `save` after changing it."""
+        record = self._records.setdefault(os.path.realpath(cache.directory), CacheRecord())
+        if len(self._records) > MAX_CACHES:
+            self._anywhere |= self._records.pop(next(iter(self._records))).files
+        return record
+
+    def has_had(self, record: CacheRecord, key: FileKey) -> bool:
+        return str(key) in record.files or str(key) in self._anywhere
+
+    def save(self) -> None:
+        """Write the history if it has changed. Raises OSError."""
+        state = self._state()
+        if state == self._saved_state:
+            return
+        caches = {
+            directory: {"files": sorted(record.files), "witness": record.witness}
+            for directory, record in self._records.items()
+        }
+        write_private_json(self._file, {"anywhere": sorted(self._anywhere), "caches": caches})
+        self._saved_state = state
+
+    def _state(self) -> object:
+        """Return a value that changes with the history, whose sets only grow."""
+        return [(directory, len(record.files), record.witness) for directory, record in self._records.items()]
+
+
+def _read(file: Path) -> tuple[set[str], dict[str, CacheRecord]] | None:
+    try:
+        return read_json(file, MAX_FILE_SIZE, _parse)
+    except BrokenFile as error:
+        log.warning("failed to read the history of Go's module cache; starting a new one", reason=str(error))
+        with suppress(OSError):
+            error.back_up()
+        return None
+
+
+def _parse(saved: Any) -> tuple[set[str], dict[str, CacheRecord]]:
+    records = {
+        directory: CacheRecord(_parse_names(item["files"]), _parse_witness(item["witness"]))
+        for directory, item in saved["caches"].items()
+    }
+    return _parse_names(saved["anywhere"]), records
+
+
+def _parse_names(saved: Any) -> set[str]:
+    if not isinstance(saved, list):
+        raise TypeError("expected a list of file names")
+    return set(map(str, saved))
+
+
+def _parse_witness(saved: Any) -> _Witness | None:
+    if saved is None:
+        return None
+    path, modified = saved
+    if b"\0" in os.fsencode(path):
+        raise ValueError("invalid path")
+    return _Witness(path, int(modified))

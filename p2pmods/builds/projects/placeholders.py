@@ -1,0 +1,110 @@
+"""Removes the `.info` files without a time from Go's module caches.
+
+The node serves such a *placeholder* if no source has the real file, so that a command can finish during an outage.
+But `go` saves it and never asks again. `go get -u` then cannot tell that a release is older than a hotfix commit,
+and drops the hotfix. Earlier releases also wrote placeholders themselves, and stored those of peers.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.base.errors import P2pmodsError, StoreError
+from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.go.gomod.info import is_placeholder_info, placeholder_infos
+from p2pmods.go.gomod.module import FileKind
+from p2pmods.store.module_cache import ModuleCache, is_placeholder_file
+from p2pmods.store.trust.evidence import SourceKind
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from p2pmods.builds.projects.registry import Projects
+    from p2pmods.go.gomod.module import FileKey
+    from p2pmods.proxy.ingest.fetch_result import FetchResult
+    from p2pmods.store.store import Store
+    from p2pmods.store.types import StoredFile
+
+MAX_SERVED: Final = 10_000  # placeholders that `go` may be about to save
+SAVE_TIMEOUT: Final = 30.0  # seconds within which `go` saves a response, even on a busy machine
+CHECK_INTERVAL: Final = 0.5  # seconds
+STOP_TIMEOUT: Final = 2.0  # seconds for the last check of a node that is stopping
+# An SQL condition for the stored files that are small enough to be placeholders.
+_SHORT_INFOS: Final = "place = 0 AND kind = 'info' AND size <= length(version) + 44"
+
+
+class PlaceholderCleaner:
+    """Cleans the user's `default_cache`, and the caches that `projects` were built with."""
+
+    def __init__(self, store: Store, projects: Projects, default_cache: Path) -> None:
+        self._store = store
+        self._projects = projects
+        self._default_cache = default_cache
+        self._deadlines: BoundedDict[FileKey, float] = BoundedDict(MAX_SERVED)
+        self._served = trio.lowlevel.ParkingLot()
+
+    def record_served(self, result: FetchResult) -> None:
+        """Record a file that a client on this machine has received."""
+        if result.key.kind is FileKind.INFO and is_placeholder_info(result.key.module, result.body or b""):
+            self._deadlines[result.key] = trio.current_time() + SAVE_TIMEOUT
+            self._served.unpark_all()
+
+    async def run(self) -> None:
+        """Remove the placeholders that the node serves, until canceled."""
+        try:
+            while True:
+                if not self._deadlines:
+                    await self._served.park()
+                await trio.sleep(CHECK_INTERVAL)
+                await self._remove_served()
+        finally:
+            if self._deadlines:  # A temporary node stops as soon as its command has ended.
+                with trio.CancelScope(deadline=trio.current_time() + STOP_TIMEOUT, shield=True):
+                    await self._remove_served()
+
+    async def _remove_served(self) -> None:
+        now = trio.current_time()
+        await trio.to_thread.run_sync(self._remove_everywhere, list(self._deadlines), abandon_on_cancel=True)
+        for key, deadline in list(self._deadlines.items()):
+            if deadline < now:
+                del self._deadlines[key]
+
+    async def remove_old(self) -> None:
+        """Remove the placeholders from before the node's start. This lists the whole of each cache."""
+        await trio.to_thread.run_sync(self._remove_stored)
+        await trio.to_thread.run_sync(self._remove_everywhere, None, abandon_on_cancel=True)
+
+    def _remove_stored(self) -> None:
+        with suppress(StoreError):
+            for row in self._store.file_rows.select(_SHORT_INFOS):
+                if row.source.kind in (SourceKind.PEER, SourceKind.MODULE_CACHE) and _is_placeholder(row):
+                    self._store.drop_info(row.key, "it has no time")
+
+    def _remove_everywhere(self, keys: Collection[FileKey] | None) -> None:
+        recorded = {Path(mode.module_cache) for project in self._projects.all() for mode in project.modes}
+        for directory in filter(Path.is_absolute, {self._default_cache, *recorded}):
+            with suppress(P2pmodsError):
+                cache = ModuleCache(directory)
+                for key in (key for key, _ in cache.scan()) if keys is None else keys:
+                    self.remove(cache, key)
+
+    def remove(self, cache: ModuleCache, key: FileKey) -> bool:
+        """Delete the file if it is a placeholder, and return whether it was one. Blocks. Raises StoreError."""
+        if key.kind is not FileKind.INFO or not is_placeholder_file(key, path := cache.download / key.url_path):
+            return False
+        rows = self._store.rows_for(key)
+        if any(row.source.kind is SourceKind.UPSTREAM and _is_placeholder(row) for row in rows):
+            return False  # This proxy gives no times, so `go` alone would have the same file.
+        with suppress(OSError):
+            path.unlink()
+            self._store.file_rows.delete([row for row in rows if row.path == path])
+        return True
+
+
+def _is_placeholder(row: StoredFile) -> bool:
+    return any(row.sha256 == hashlib.sha256(data).hexdigest() for data in placeholder_infos(row.key.module))

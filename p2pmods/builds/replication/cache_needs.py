@@ -1,0 +1,96 @@
+"""Works out which private versions belong in each of Go's module caches, because `go` gets them from Git."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from p2pmods.builds.projects.follower import NOT_RESPONDING
+from p2pmods.builds.projects.module_graph import graph_of
+from p2pmods.go.gocmd.build_mode import BuildMode
+from p2pmods.go.gomod.semver import sort_key
+from p2pmods.store.module_cache import ModuleCache
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+    from pathlib import Path
+
+    from p2pmods.builds.projects.direct_files import GoRoutes
+    from p2pmods.builds.projects.registry import KnownProject, Projects
+    from p2pmods.config.private_lists import PrivateLists
+    from p2pmods.go.gomod.module import ModuleVersion
+    from p2pmods.go.gomod.patterns import Patterns
+    from p2pmods.protocol.replication.needs import Need
+
+
+@dataclass(slots=True)
+class NeededVersion:
+    """A version's go.sum lines, the patterns of a command that needs it, and whether a module graph may select it."""
+
+    private: tuple[PrivateLists, ...]
+    needs: set[Need] = field(default_factory=set)
+    is_selected: bool = False
+
+
+@dataclass(slots=True)
+class CacheNeeds:
+    """The private `versions` that one cache should have, and all that is `listed` by the projects that use it.
+
+    `patterns` are the values of GONOPROXY that it is used with. `in_trees` has the names of the private files in
+    each working tree's go.sum, by the project's directory.
+    """
+
+    cache: ModuleCache
+    patterns: set[Patterns] = field(default_factory=set)
+    versions: dict[ModuleVersion, NeededVersion] = field(default_factory=dict)
+    listed: set[Need] = field(default_factory=set)
+    in_trees: dict[str, set[str]] = field(default_factory=dict)
+
+    def include(self, project: KnownProject, no_proxy: Patterns) -> None:
+        """Add the project's working tree, and the fetched upstream of its current branch. Blocks."""
+        self.listed.update(project.listed, project.committed.incoming)
+        if not no_proxy:
+            return
+        self.patterns.add(no_proxy)
+        in_tree = self.in_trees.setdefault(project.directory, set())
+        in_tree.update(need.name for need in project.listed if no_proxy.matches(need.path))
+        if not project.problem:  # With a problem, the needs include lines that go.sum no longer has.
+            for needs in {project.listed, project.committed.incoming}:
+                self.include_files(needs, no_proxy, project.settings.private)
+
+    def include_files(self, needs: Sequence[Need], no_proxy: Patterns, private: tuple[PrivateLists, ...]) -> None:
+        """Add the `needs` of one go.sum or tool. Blocks."""
+        direct = {need: need.key.module for need in needs if need.h1 and no_proxy.matches(need.path)}
+        for need, module in direct.items():
+            version = self.versions.setdefault(module, NeededVersion(private))
+            version.needs.add(need)
+            version.is_selected |= need.is_zip
+        # The graph also has versions that go.sum omits, because no build reads them.
+        for path, module in _highest(graph_of(self.cache, direct.values())).items():
+            if no_proxy.matches(path):
+                self.versions.setdefault(module, NeededVersion(private)).is_selected = True
+
+    def disputed(self) -> set[ModuleVersion]:
+        """Return the versions of which a file is listed with different hashes."""
+        hashes: dict[str, str] = {}
+        return {need.key.module for need in self.listed if hashes.setdefault(need.name, need.h1) != need.h1}
+
+
+def find_cache_needs(projects: Projects, routes: GoRoutes, default_cache: Path) -> dict[Path, CacheNeeds]:
+    """Return the needs for `default_cache`, and for the caches that the projects were built with. Blocks."""
+    found = {default_cache: CacheNeeds(ModuleCache(default_cache), {routes.of(BuildMode()).no_proxy})}
+    for project in projects.all():
+        if project.directory in projects.missing or project.problem == NOT_RESPONDING:
+            continue
+        taken = [routes.of(routes.repeated(mode)) for mode in project.modes]
+        targets = {(route.cache.directory, route.no_proxy) for route in taken}
+        # A mode has only the cache of its last command, which may have been an exception.
+        targets |= {(default_cache, route.no_proxy) for route in taken}
+        for directory, no_proxy in targets:
+            if directory.is_absolute():
+                found.setdefault(directory, CacheNeeds(ModuleCache(directory))).include(project, no_proxy)
+    return found
+
+
+def _highest(modules: Iterable[ModuleVersion]) -> dict[str, ModuleVersion]:
+    return {module.path: module for module in sorted(modules, key=lambda module: sort_key(module.version))}
