@@ -94,7 +94,7 @@ def _places(module: ModuleVersion) -> Iterator[_Place]:
 
 def _has_module(clone: Clone, place: _Place, objects: Mapping[str, GitObject], mod_h1: str | None) -> bool:
     if go_mods := [objects[name].content for name in place.go_mods if name in objects]:
-        return mod_h1 in map(hash_go_mod, go_mods)
+        return any(hash_go_mod(content) == mod_h1 for content in go_mods)
     return not place.subdirectory and clone.repository == place.root.removesuffix(".git")
 
 

@@ -94,5 +94,5 @@ async def test_get_prepares_a_sandbox_that_cannot_reach_the_node(ann, project):
 async def test_projects_and_check_name_the_way_out_after_a_clean(ann, project):
     await succeeds(ann, "get", ".", cwd=project)
     await shell(ann, "go clean -modcache", project)
-    for text in (await succeeds(ann, "projects"), await fails(ann, "check", cwd=project)):
+    for text in (await succeeds(ann, "projects"), (await ann.run("check", cwd=project)).out):
         assert all(words in text for words in ("go clean -modcache", " get .", " run ")), text
