@@ -111,7 +111,8 @@ def test_the_hosts_words_are_plain_text_without_secrets(user, web_host, status):
 
 def test_a_rejected_login_is_not_repeated_for_each_module(user, web_host):
     web_host.status = 401
-    environ = user | over_http(web_host.server_port, "ada:old@")
+    Path(user["HOME"], ".netrc").write_text("machine 127.0.0.1 login ada password old\n")
+    environ = user | over_http(web_host.server_port)
     doctor(environ)
     for_all_modules = len(web_host.logins)
     web_host.logins.clear()
