@@ -15,6 +15,7 @@ from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags
 from p2pmods.cli.commands.building.run_child import execute, find_program
+from p2pmods.cli.commands.building.run_private import needs_private_copies
 from p2pmods.cli.commands.building.run_refusals import RefusalGuard
 from p2pmods.cli.options import complete_files, with_settings
 from p2pmods.cli.report.mesh import unreachable_lines
@@ -87,6 +88,9 @@ def run(flags: Mapping[str, object], command: Sequence[str], *, fresh: bool) -> 
         if is_offline and (go.settings.get("GONOPROXY") or go.settings.get("GOPRIVATE")):
             changes["GONOPROXY"] = "none"
         is_go_only = is_go and go.name not in _COMMANDS_THAT_RUN_PROGRAMS
+        # Another program could set GOPROXY, and would then send the private paths to that proxy.
+        if is_go_only and project and needs_private_copies(session, project, {**os.environ, **changes}):
+            changes["GONOPROXY"] = "none"
         interrupts: list[int] = []
         progress_text = SessionProgressText(" ".join([Path(program).stem, *command[1:2]]), session, always=is_go_only)
         environ = {**os.environ, **changes, "GOPROXY": session.url}
