@@ -17,6 +17,7 @@ from p2pmods.store.trust.evidence import Source, SourceKind
 from p2pmods.store.trust.manifest import open_manifest
 from tests.mesh.conflict_reports import signed
 from tests.mesh.private_modules import INFO, LIB, fetch_statuses, start, start_author, team_mesh
+from tests.node.api.clients import put
 from tests.polling import TIMEOUT
 from tests.sessions import command, go_sum
 from tests.store.module_caches import fill_module_cache
@@ -180,3 +181,30 @@ async def test_older_teammate_still_answers_the_other_questions(world, cluster, 
 def test_reply_has_only_valid_hashes():
     with pytest.raises(ValueError, match="hashes"):
         UnsignedReply(("h1:../\x1b",), (), b"")
+
+
+async def test_copies_that_differ_raise_an_alarm_when_the_version_is_requested(world, cluster, monkeypatch):
+    monkeypatch.setattr(neighbor_queries, "EXTRA_MANIFESTS_TIMEOUT", TIMEOUT)
+    authors, claims = [], []
+    for name in ("ann", "cid"):
+        authors.append(await start_author(world, cluster, name, *authors))
+        claims.append(f"{zip_h1(LIB, world.zips[LIB])} from {authors[-1].node_id}")
+    bob = await start(cluster, "bob", *authors, offline=True)
+    assert await bob.node.fetcher._peers.private_modules.versions(LIB.path, FileKind.ZIP, None) == []
+    assert (await bob.status())["alarms"] == []
+    assert (await bob.file(LIB, "zip")).status_code == 403
+    [alarm] = (await bob.status())["alarms"]
+    assert all(claim in alarm["text"] for claim in claims)
+
+
+@pytest.mark.parametrize("holder", ["teammate", "publisher"])
+async def test_only_the_same_content_can_be_published_over_a_copy(world, cluster, holder):
+    ann = await start_author(world, cluster, "ann")
+    bob = await start(cluster, "bob", ann, offline=True)
+    original = world.zips[LIB]
+    if holder == "publisher":
+        assert await fetch_statuses(bob) == {200}
+        await cluster.stop(ann)
+    world.publish(LIB, b"package lib // draft\n", recorded=False)
+    assert (await put(bob, world.zips[LIB])).status_code == 409
+    assert (await put(bob, original)).status_code == 201

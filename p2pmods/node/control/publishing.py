@@ -137,16 +137,18 @@ class Publisher:
             self._admit(checked, source) for checked in (checked_files.zip, checked_files.mod, checked_files.info)
         ]
         is_new = not all([await self._is_held(verified) for verified in files[:2]])
-        mesh = None if self._private_modules is None else self._private_modules.mesh_for(module.path)
         assert checked_files.mod.h1 is not None
-        if is_new and await self._manifests.has_conflict(
-            mesh, Manifest(module, checked_files.mod.h1, checked_files.zip.h1)
-        ):
+        if is_new and await self._has_conflict(Manifest(module, checked_files.mod.h1, checked_files.zip.h1)):
             raise _conflict(module, "in your team")
         contents: list[Content] = [content, checked_files.mod_text, checked_files.info_text]
         await trio.to_thread.run_sync(self._commit, files, contents, limiter=self._single_thread)
         assert checked_files.zip.h1 is not None
         return Published(module, checked_files.zip.h1, is_new, files[0].proven)
+
+    async def _has_conflict(self, manifest: Manifest) -> bool:
+        if self._private_modules is None:
+            return await self._manifests.has_conflict(None, manifest)
+        return await self._private_modules.has_conflict(manifest)
 
     async def _fetch_record(self, module: ModuleVersion, *, may_look_up: bool) -> None:
         """Fetch the checksum record of a public version, without which `go` would reject it.

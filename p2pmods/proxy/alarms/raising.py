@@ -1,8 +1,8 @@
 """Raises, lists and clears alarms, and saves their evidence.
 
 An alarm is raised when a file contradicts the checksum database or a signed manifest, when the database contradicts
-itself, when teammates' signatures conflict, or when the upstream withdraws a version. `kinds.py` reads the evidence
-back and describes each kind.
+itself, when teammates' signatures or copies conflict, or when the upstream withdraws a version. `kinds.py` reads the
+evidence back and describes each kind.
 """
 
 from __future__ import annotations
@@ -45,6 +45,7 @@ log = structlog.get_logger()
 MAX_TRACKED_FILES: Final = 10_000  # Unverified files whose deliveries are remembered.
 MAX_DELIVERIES_PER_FILE: Final = 20  # Deliveries remembered per file.
 MAX_CONFLICTING_HASHES: Final = 100  # Hashes of one private version that an alarm lists.
+OWN_CACHE: Final = "this node's cache"  # Stands in for a node ID as the source of a hash.
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,8 +147,12 @@ class Alarms:
 
     def tag_moved(self, cached: StoredFile, h1: str) -> None:
         """Raise an alarm because the tag of a cached file now leads to content with the hash `h1`."""
-        hashes = [(str(cached.h1), ["this node's cache"]), (h1, ["the current tag in version control"])]
+        hashes = [(str(cached.h1), [OWN_CACHE]), (h1, ["the current tag in version control"])]
         self._conflicting_hashes(cached.key, hashes, {})
+
+    def copies_differ(self, key: FileKey, hashes: list[tuple[str, list[str]]]) -> None:
+        """Raise an alarm because the team's unsigned copies have these hashes, each paired with its holders."""
+        self._conflicting_hashes(key, hashes[:MAX_CONFLICTING_HASHES], {})
 
     def _conflicting_hashes(self, key: FileKey, hashes: list[tuple[str, list[str]]], notes: dict[str, bytes]) -> bool:
         """Raise or extend the alarm for a private version with conflicting hashes. Return whether it changed.

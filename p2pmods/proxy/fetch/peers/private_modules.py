@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from p2pmods.proxy.ingest.ingester import Ingester
     from p2pmods.proxy.ingest.private_module_verifier import ManifestVerifier
     from p2pmods.proxy.ingest.spool import Spool
+    from p2pmods.store.trust.manifest import Manifest
 
     OnReceived = Callable[[int], None] | None
 
@@ -61,6 +62,13 @@ class PrivateModuleFetcher:
     def mesh_for(self, path: str) -> Mesh | None:
         """Return the mesh of the team that shares this private module path, or None."""
         return next((mesh for mesh in self._meshes() if mesh.policy.is_team_module(path)), None)
+
+    async def has_conflict(self, manifest: Manifest) -> bool:
+        """Return whether the version exists with other content, either signed or as a member's unsigned copy."""
+        mesh = self.mesh_for(manifest.module.path)
+        if await self._manifests.has_conflict(mesh, manifest):
+            return True
+        return mesh is not None and await self._unsigned.has_conflict(mesh, manifest)
 
     async def fetch(
         self, mesh: Mesh, request: FetchRequest, on_received: OnReceived = None, *, is_last_resort: bool = False
@@ -223,7 +231,7 @@ class PrivateModuleFetcher:
         async def check(key: FileKey) -> None:
             with suppress(Refused):
                 signed = await self._manifests.expected_hash(mesh, key, is_requested=False, with_copies=True)
-                if signed is not None or await self._unsigned.agreed_hash(mesh, key):
+                if signed is not None or await self._unsigned.agreed_hash(mesh, key, is_requested=False):
                     usable.append(key.module.version)
 
         with trio.move_on_after(self._limits.version_list_timeout):

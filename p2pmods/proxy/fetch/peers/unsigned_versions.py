@@ -26,6 +26,7 @@ from p2pmods.base.errors import Refused
 from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.go.gomod.info import is_placeholder_info
 from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.proxy.alarms.raising import OWN_CACHE
 from p2pmods.proxy.ingest.private_module_verifier import TEAMMATES_SOURCE, USE_GO_SUM
 from p2pmods.store.trust.evidence import SourceKind
 
@@ -34,9 +35,10 @@ if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.protocol.transfer.messages import UnsignedReply
+    from p2pmods.proxy.alarms.raising import Alarms
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
-    from p2pmods.store.trust.manifest import Signers
+    from p2pmods.store.trust.manifest import Manifest, Signers
 
 INFO_TIMEOUT: Final = 2.0  # seconds for an `.info`; a member may have to hash a zip before it responds
 
@@ -44,26 +46,23 @@ INFO_TIMEOUT: Final = 2.0  # seconds for an `.info`; a member may have to hash a
 class UnsignedVersions:
     """Collects what this machine and its teammates have of an unsigned version."""
 
-    def __init__(self, store: Store, signers: Signers) -> None:
+    def __init__(self, store: Store, signers: Signers, alarms: Alarms) -> None:
         self._store = store
         self._signers = signers
+        self._alarms = alarms
 
-    async def agreed_hash(self, mesh: Mesh, key: FileKey) -> str | None:
+    async def agreed_hash(self, mesh: Mesh, key: FileKey, *, is_requested: bool = True) -> str | None:
         """Return the hash of the team's copies of a `.mod` or zip, or None if it has none.
 
-        Raises Refused if the copies differ, or if the settings require signatures.
+        Raises Refused if the copies differ, or if the settings require signatures. Copies that differ also raise an
+        alarm if a client has requested the version. A teammate may have invented any other version.
         """
         if not current_context().purpose.may_use_vcs:
             return None
         if is_in_manifest(self._store, key):
             return None
-        hashes = await trio.to_thread.run_sync(copied_hashes, self._store, mesh.policy, key)
-
-        def on_reply(_node: str, reply: UnsignedReply) -> bool:
-            hashes.update(reply.zip_hashes if key.kind is FileKind.ZIP else reply.mod_hashes)
-            return bool(hashes)
-
-        await mesh.manifests.ask_unsigned(key.module, on_reply, has_enough=bool(hashes))
+        holders = await self._holders_by_hash(mesh, key)
+        hashes = set(holders)
         if not hashes:
             return None
         if self._signers.allowed:
@@ -74,9 +73,33 @@ class UnsignedVersions:
             )
         hashes |= await trio.to_thread.run_sync(own_hashes, self._store, key)
         if len(hashes) > 1:
+            if is_requested:
+                contents = [(h1, sorted(holders.get(h1, {OWN_CACHE}))) for h1 in sorted(hashes)]
+                await trio.to_thread.run_sync(self._alarms.copies_differ, key, contents)
             listed = " and ".join(sorted(hashes)[:2])
             raise Refused(TEAMMATES_SOURCE, f"the team's copies of {key.module} differ: {listed}", advice=USE_GO_SUM)
         return hashes.pop()
+
+    async def has_conflict(self, mesh: Mesh, manifest: Manifest) -> bool:
+        """Return whether a member has a copy of the version with other content than `manifest` lists."""
+        for kind in (FileKind.ZIP, FileKind.MOD):
+            holders = await self._holders_by_hash(mesh, FileKey(manifest.module, kind))
+            if any(h1 != manifest.h1(kind) for h1 in holders):
+                return True
+        return False
+
+    async def _holders_by_hash(self, mesh: Mesh, key: FileKey) -> dict[str, set[str]]:
+        """Return the hashes of the team's copies of a file, each with its holders: node IDs or OWN_CACHE."""
+        copied = await trio.to_thread.run_sync(copied_hashes, self._store, mesh.policy, key)
+        holders = {h1: {OWN_CACHE} for h1 in copied}
+
+        def on_reply(node: str, reply: UnsignedReply) -> bool:
+            for h1 in reply.zip_hashes if key.kind is FileKind.ZIP else reply.mod_hashes:
+                holders.setdefault(h1, set()).add(node)
+            return bool(holders)
+
+        await mesh.manifests.ask_unsigned(key.module, on_reply, has_enough=bool(holders))
+        return holders
 
     async def missing_info(self, mesh: Mesh, module: ModuleVersion) -> tuple[str, bytes] | None:
         """Return a trusted member's ID and its unverified `.info` with a commit time, unless the store has one."""
