@@ -208,3 +208,10 @@ async def test_only_the_same_content_can_be_published_over_a_copy(world, cluster
     world.publish(LIB, b"package lib // draft\n", recorded=False)
     assert (await put(bob, world.zips[LIB])).status_code == 409
     assert (await put(bob, original)).status_code == 201
+
+
+async def test_search_shows_the_zip_of_a_copy(world, cluster):
+    bob = await start(cluster, "bob", await start_author(world, cluster, "ann"), offline=True)
+    assert await fetch_statuses(bob) == {200}
+    [found] = (await bob.control("GET", f"held?text={LIB.path}"))["modules"]
+    assert (found["zip"], found["bytes"]) == (True, len(world.zips[LIB]))

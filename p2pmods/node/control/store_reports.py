@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.dashboard import RefusedReport
     from p2pmods.base.reports.mesh import PrivateFile
     from p2pmods.base.reports.modules import (
+        CachedVersion,
         CooldownReport,
         FileReport,
         MarkReport,
@@ -154,28 +155,29 @@ def why_report(
 def held_report(store: Store, text: str, privacy: Privacy | None) -> SearchReport:
     """Return the cached versions whose PATH@VERSION contains `text`, or the newest if it is empty. Blocks."""
     count, rows = store.file_rows.search(text, MAX_LISTED)
-    only_pinned: dict[ModuleVersion, list[StoredFile]] = {}
+    pinned: dict[tuple[str, str], list[StoredFile]] = {}
+    only_pinned: set[ModuleVersion] = set()
     for file in _pinned_files(store):
         module = file.key.module
-        if text.lower() in str(module).lower() and not any(store.rows_for(FileKey(module, k)) for k in FileKind):
-            only_pinned.setdefault(module, []).append(file)
-    for module, files in sorted(only_pinned.items())[: MAX_LISTED - len(rows)]:
-        has_zip = any(file.key.kind is FileKind.ZIP for file in files)
-        rows.append((module.path, module.version, max(file.size for file in files), False, has_zip))
-    return {
-        "count": count + len(only_pinned),
-        "modules": [
+        if text.lower() in str(module).lower():
+            pinned.setdefault((module.path, module.version), []).append(file)
+            if not any(store.rows_for(FileKey(module, kind)) for kind in FileKind):
+                only_pinned.add(module)
+    rows += [(module.path, module.version, 0, False, False) for module in sorted(only_pinned)]
+    modules: list[CachedVersion] = []
+    for path, version, size, proven, has_zip in rows[:MAX_LISTED]:
+        files = pinned.get((path, version), [])  # The store has only the `.info` of a teammate's unsigned version.
+        modules.append(
             {
                 "module": path,
                 "version": version,
-                "bytes": size,
+                "bytes": max([size, *(file.size for file in files)]),
                 "proven": proven,
-                "zip": has_zip,
+                "zip": has_zip or any(file.key.kind is FileKind.ZIP for file in files),
                 "private": privacy is not None and not privacy.may_ask_sumdb(path),
             }
-            for path, version, size, proven, has_zip in rows
-        ],
-    }
+        )
+    return {"count": count + len(only_pinned), "modules": modules}
 
 
 def _pinned_files(store: Store) -> list[StoredFile]:
