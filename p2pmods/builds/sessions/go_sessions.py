@@ -427,10 +427,6 @@ class GoSessions:
         if not self._is_own_command(command):
             self._projects.on_git_download.notify(command)
 
-    def record_git_download(self) -> None:
-        """Report that a command has finished getting modules from Git by itself."""
-        self._projects.on_git_download.notify()
-
     def _record_build(self, command: GoCommand, program: Path) -> None:
         with suppress(P2pmodsError, OSError):
             if (files := command.find_files()) is not None:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.base.concurrency.request_context import RequestContext, set_context
+from p2pmods.base.concurrency.request_context import ClientEnv, RequestContext, set_context
 from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from p2pmods.config.privacy import Privacy
     from p2pmods.proxy.ingest.fetch_result import FetchResult
     from p2pmods.sources.upstream.goproxy_list import Upstream
-    from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
     from p2pmods.store.savings import Savings
 
 
@@ -68,9 +67,7 @@ class OutageCount:
     def _has_failed(self, session: Session, path: str) -> bool:
         return self._upstream.failures.has_failed(path, since=session.first_request_at)
 
-    async def _count_if_failing(
-        self, session: Session, client_env: ClientEnvironment | None, paths: Collection[str]
-    ) -> None:
+    async def _count_if_failing(self, session: Session, client_env: ClientEnv | None, paths: Collection[str]) -> None:
         """Ask the suspect sources of `paths` as the command would have, until one of them fails."""
         reference = None if client_env is None else weakref.ref(client_env)
         set_context(RequestContext(is_offline=session.is_offline, client_env=reference))
