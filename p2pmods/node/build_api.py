@@ -15,6 +15,7 @@ from p2pmods.base.httpd.browser_guard import allowed_hosts
 from p2pmods.base.httpd.certificate import ServerCertificate
 from p2pmods.base.httpd.server import Server
 from p2pmods.base.util.addresses import join_host_port
+from p2pmods.builds.projects.direct_files import GoRoutes
 from p2pmods.builds.sessions.build_watcher import BuildWatcher
 from p2pmods.builds.sessions.outage_count import OutageCount
 from p2pmods.config.docker import HOST_NAME as DOCKER_HOST_NAME
@@ -174,7 +175,10 @@ def build_api(
 def _build_module_proxy(
     context: NodeContext, core: CoreParts, upstream: UpstreamParts, ingest: IngestParts, fetch: FetchParts
 ) -> ModuleProxyApi:
-    outage_count = OutageCount(upstream.client, core.privacy, context.store.savings, context.background)
+    is_workstation = GoRoutes.to_node(context.config, context.environ).is_workstation
+    outage_count = OutageCount(
+        upstream.client, core.privacy, context.store.savings, context.background, is_workstation=is_workstation
+    )
     core.sessions.on_ended.append(outage_count.finish)
     return ModuleProxyApi(
         context.store,

@@ -1,6 +1,7 @@
 """A node counts the commands that it served during an outage."""
 
 import itertools
+import os
 import platform
 import re
 import sys
@@ -14,6 +15,7 @@ from p2pmods.builds.projects.limits import SessionLimits
 from p2pmods.builds.sessions.outage_count import OutageCount
 from p2pmods.builds.sessions.session_stats import SessionStats
 from p2pmods.go.gomod.h1 import hash_go_mod
+from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.mesh.discovery.interfaces import Interface, InterfaceKind
 from p2pmods.node import build_upstream
 from p2pmods.sources.upstream.errors import Abandoned, InvalidRevision, LoginRejected, Unreachable, UpstreamNotFound
@@ -21,6 +23,7 @@ from p2pmods.sources.upstream.failure_history import SUSPICION_TTL, FailureHisto
 from p2pmods.sources.upstream.limits import UpstreamLimits
 from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults
+from simulations.virtual.git_repos import GitHost
 from tests.go_commands import commands, go, project
 from tests.polling import wait_until
 from tests.world import WIDGET, quick_zip, zip_h1
@@ -184,3 +187,26 @@ async def test_a_command_that_is_interrupted_while_it_waits_does_not_count():
         await trio.lowlevel.checkpoint()
     assert not counts()
     assert counts(), "An editor's next command is judged by itself."
+
+
+@pytest.mark.go
+@pytest.mark.posix("Git")
+@pytest.mark.limits(sessions=SessionLimits(session_poll_interval=0.05))
+async def test_a_wrapped_command_counts_although_only_plain_go_has_seen_git_fail(world, settled_count):
+    lib = ModuleVersion("github.com/corp/lib", "v1.0.0")
+    host = GitHost(world.directory / "host")
+    repository = host.commit(lib.path, {"go.mod": f"module {lib.path}\n", "lib.go": "package lib\n"}, lib.version)
+    app = project(world, [lib], go_sum="")
+    shell = {"GOPRIVATE": "github.com/corp", "PATH": os.environ["PATH"], **host.extra_env}
+
+    async def count_after_run(name):
+        session = await node.control("POST", "sessions", {"environ": shell, "launcher": True})
+        wrapped = {"GOPROXY": session["url"], "GONOPROXY": "none", "GOMODCACHE": str(world.directory / name)}
+        await go(node, app, "mod download", **shell, **wrapped)
+        return await settled_count(node)
+
+    async with world.node(private="github.com/corp", module_cache=f"{app}-cache", environ=shell) as node:
+        await go(node, app, f"get {lib}", **shell)
+        assert await count_after_run("ordinary") == 0
+        repository.rename(world.directory / "gone")
+        assert await count_after_run("outage") == 1

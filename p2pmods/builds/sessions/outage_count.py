@@ -3,8 +3,9 @@
 Where the system does not report a command's exit status, it has succeeded unless one of its requests has failed.
 
 A command that gets only copies sends nothing to the upstream. If an earlier request has failed, the node cannot know
-whether that outage still lasts, so it asks the source once, after the command has ended. Without such a failure, the
-count costs no request.
+whether that outage still lasts, so it asks the source once, after the command has ended. It does the same for a
+Git host under `p2pmods run` on a workstation, because it cannot see the failure of the plain `go` command that
+usually comes first. `go` alone would have asked that host too. Otherwise the count costs no request.
 """
 
 from __future__ import annotations
@@ -31,7 +32,10 @@ if TYPE_CHECKING:
 class OutageCount:
     """Decides which commands count toward `outage_commands`."""
 
-    def __init__(self, upstream: Upstream, privacy: Privacy, savings: Savings, nursery: Tasks) -> None:
+    def __init__(
+        self, upstream: Upstream, privacy: Privacy, savings: Savings, nursery: Tasks, *, is_workstation: bool
+    ) -> None:
+        self._is_workstation = is_workstation
         self._upstream = upstream
         self._privacy = privacy
         self._savings = savings
@@ -74,6 +78,12 @@ class OutageCount:
         for path in paths:
             await trio.lowlevel.checkpoint()
             with self._privacy.serving(path, session.private):
-                if await self._upstream.is_still_failing(path):
+                if await self._is_failing(session, path):
                     self._savings.count_outage_command()
                     return
+
+    async def _is_failing(self, session: Session, path: str) -> bool:
+        may_be_retry = self._is_workstation and session.stats.parent is not None
+        if may_be_retry and self._upstream.is_unasked_git_host(path, since=session.first_request_at):
+            return await self._upstream.is_failing(path)
+        return await self._upstream.is_still_failing(path)

@@ -33,6 +33,7 @@ class FailureHistory:
         self._module_missing_at: BoundedDict[str, float] = BoundedDict(MAX_REMEMBERED)
         self._source_failed_at: BoundedDict[str, float] = BoundedDict(MAX_REMEMBERED)
         self._source_answered_at: BoundedDict[str, float] = BoundedDict(MAX_REMEMBERED)
+        self._source_asked_at: BoundedDict[str, float] = BoundedDict(MAX_REMEMBERED)
 
     def record_answer(self, proxy: str | None, path: str, *, now: float) -> None:
         """Record that the source of module `path` works."""
@@ -40,6 +41,7 @@ class FailureHistory:
         self._module_missing_at.pop(path, None)
         self._source_failed_at.pop(_source(proxy, path), None)
         self._source_answered_at[_source(proxy, path)] = now
+        self._source_asked_at[_source(proxy, path)] = now
 
     def record_error(
         self, proxy: str | None, path: str, error: UpstreamFailed, *, started: float, now: float
@@ -52,6 +54,7 @@ class FailureHistory:
             self.record_answer(proxy, path, now=now)
             return
         self._module_failed_at[path] = now
+        self._source_asked_at[source] = now
         if isinstance(error, NotFound):
             self._module_missing_at[path] = now
         elif not isinstance(error, Unavailable):
@@ -63,6 +66,10 @@ class FailureHistory:
     def has_failed(self, path: str, *, since: float) -> bool:
         """Return whether the latest request for module `path` has failed, at `since` or later."""
         return self._module_failed_at.get(path, -math.inf) >= since
+
+    def has_asked_host(self, path: str, *, since: float) -> bool:
+        """Return whether a request to the Git host of module `path` has had any result, at `since` or later."""
+        return self._source_asked_at.get(_source(None, path), -math.inf) >= since
 
     def is_suspect(self, proxy: str | None, path: str, *, now: float) -> bool:
         """Return whether a recent failure may still affect module `path`, so that it is worth a request to find out.

@@ -359,8 +359,14 @@ class Upstream:
 
     async def is_still_failing(self, path: str) -> bool:
         """Like `may_be_failing`, but confirm the failure with a request."""
-        if not self.may_be_failing(path):
-            return False
+        return self.may_be_failing(path) and await self.is_failing(path)
+
+    def is_unasked_git_host(self, path: str, *, since: float) -> bool:
+        """Return whether module `path` comes from version control, whose host has not been heard from `since`."""
+        return not self._privacy.route(path).uses_proxies and not self.failures.has_asked_host(path, since=since)
+
+    async def is_failing(self, path: str) -> bool:
+        """Return whether the source of module `path` fails a request now."""
         proxy = _first_proxy(self._privacy.route(path))
         if self._is_cut_off(proxy):
             return True
