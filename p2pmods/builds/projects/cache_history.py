@@ -38,6 +38,8 @@ log = structlog.get_logger()
 
 
 class _Witness(NamedTuple):
+    """A file in a cache, and its modification time in nanoseconds."""
+
     path: str
     modified: int
 

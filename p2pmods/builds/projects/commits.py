@@ -54,6 +54,8 @@ class TrackedModule(NamedTuple):
 
 
 class GitObject(NamedTuple):
+    """An object in a repository, whose `kind` is `blob` or `commit`, for example."""
+
     id: str
     kind: str
     content: bytes

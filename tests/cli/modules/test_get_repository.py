@@ -11,10 +11,12 @@ from pathlib import Path
 
 import pytest
 import trio
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.cli.modules import get_repository
 from p2pmods.go.gocmd.guest_line import posix_line
 from p2pmods.go.gomod.module import FileKind, ModuleVersion
+from p2pmods.protocol.identity.key import node_id
 from simulations import upstream_faults
 from tests.builds.projects.samples import write_files
 from tests.cli.module_files import ModuleFiles, contents
@@ -118,14 +120,19 @@ async def test_exercises_and_solutions_work_offline(course, first):
     await course.assert_works_offline(*(f"{step} && {HANDOUT}" for step in steps))
 
 
-async def test_go_gets_the_private_versions_of_the_fetched_upstream_but_not_of_other_branches(course, home):
+@pytest.mark.parametrize("has_signers", [False, True])
+async def test_go_gets_the_private_versions_of_the_fetched_upstream_but_not_of_other_branches(
+    course, home, has_signers
+):
+    if has_signers:
+        course.sandbox.env["P2PMODS_SIGNERS"] = node_id(Ed25519PrivateKey.generate())
     for name, ref in (("log", "remotes/origin/main"), ("router", "heads/other"), ("db", "heads/main")):
         await course.module(".", name, then=f"go mod tidy && {COMMIT} && git update-ref refs/{ref} HEAD")
     await course.get(
         GOMODCACHE=str(home / "own"), GOPRIVATE="example.com", GONOPROXY="none", GOPROXY=course.sandbox.upstream.url
     )
     assert course.downloaded() == {"log", "router", "db"}
-    assert {path.parts[-3] for path in (home / "own").rglob("*.zip")} == {"log", "db"}
+    assert {path.parts[-3] for path in (home / "own").rglob("*.zip")} == ({"db"} if has_signers else {"log", "db"})
 
 
 async def test_files_in_the_module_cache_get_their_records(course, home):

@@ -96,3 +96,11 @@ async def test_projects_and_check_name_the_way_out_after_a_clean(ann, project):
     await shell(ann, "go clean -modcache", project)
     for text in (await succeeds(ann, "projects"), (await ann.run("check", cwd=project)).out):
         assert all(words in text for words in ("go clean -modcache", " get .", " run ")), text
+
+
+async def test_get_waits_for_a_running_clean(ann, project, monkeypatch):
+    answers = iter([False, True, True])
+    monkeypatch.setattr("p2pmods.cli.modules.get_direct.is_cleaning_module_cache", lambda: next(answers, False))
+    await succeeds(ann, "get", ".", cwd=project)
+    assert not list(answers)
+    await shell(ann, EVERYDAY, project, **UNREACHABLE)
