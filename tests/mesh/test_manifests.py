@@ -13,7 +13,7 @@ from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.mesh.directory.neighbor_queries import EXTRA_MANIFESTS_TIMEOUT
 from p2pmods.protocol.transfer.messages import GetManifest, ManifestReply
-from tests.mesh.private_modules import LIB, TEAM, fetch_statuses, start
+from tests.mesh.private_modules import INFO, LIB, TEAM, fetch_statuses, start
 from tests.mesh.private_swarms import join, wait_members
 from tests.polling import wait_until
 from tests.sessions import command, go_sum
@@ -193,6 +193,7 @@ async def test_unsigned_module_is_fetched_by_its_go_sum_hash(world: World, clust
     """A file in a teammate's module cache may have come from anywhere, so the teammate does not sign it."""
     world.publish(LIB, recorded=False)
     cache = fill_module_cache(world, world.directory / "cache", LIB)
+    next(cache.rglob("*.info")).write_bytes(INFO)
     ann = await start(cluster, "ann", module_cache=str(cache), offline=True)
     bob = await start(cluster, "bob", ann)
     get = await command(bob, go_sum(world, LIB))
