@@ -122,10 +122,10 @@ async def test_exercises_and_solutions_work_offline(course, first):
 
 @pytest.mark.parametrize("has_signers", [False, True])
 async def test_go_gets_the_private_versions_of_the_fetched_upstream_but_not_of_other_branches(
-    course, home, has_signers
+    course, home, monkeypatch, has_signers
 ):
     if has_signers:
-        course.sandbox.env["P2PMODS_SIGNERS"] = node_id(Ed25519PrivateKey.generate())
+        monkeypatch.setenv("P2PMODS_SIGNERS", node_id(Ed25519PrivateKey.generate()))
     for name, ref in (("log", "remotes/origin/main"), ("router", "heads/other"), ("db", "heads/main")):
         await course.module(".", name, then=f"go mod tidy && {COMMIT} && git update-ref refs/{ref} HEAD")
     await course.get(
