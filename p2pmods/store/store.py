@@ -302,9 +302,12 @@ class Store:
 
     def has_several_contents(self, module: ModuleVersion) -> bool:
         """Return whether a file of the version is kept with two hashes, as after a moved tag. Raises StoreError."""
-        rows = (self._core.rows.get(FileKey(module, kind)) for kind in (FileKind.MOD, FileKind.ZIP))
-        contents = {(file.key, file.h1) for file in (*rows, *self.pinned.files_for(module)) if file and file.h1}
-        return len(contents) > len({key for key, _ in contents})
+        return any(len(self.kept_hashes(FileKey(module, kind))) > 1 for kind in (FileKind.MOD, FileKind.ZIP))
+
+    def kept_hashes(self, key: FileKey) -> set[str]:
+        """Return the hashes under which the file is stored or pinned. Raises StoreError."""
+        files = (self._core.rows.get(key), *self.pinned.files_for(key.module))
+        return {file.h1 for file in files if file is not None and file.key == key and file.h1}
 
     def distrusted(self, path: str) -> set[FileKey]:
         """Return the stored files of the module `path` that fail `is_still_trusted`. Blocks. Raises StoreError."""

@@ -45,7 +45,7 @@ from p2pmods.base.concurrency.request_context import current_context, fail_fast
 from p2pmods.base.concurrency.singleflight import ModuleSingleflight
 from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.concurrency.waiting_clients import Waiters, current_waiters, has_waiting_client
-from p2pmods.base.errors import P2pmodsError, SourceError, StoreChanged, StoreError, Unavailable
+from p2pmods.base.errors import P2pmodsError, Refused, SourceError, StoreChanged, StoreError, Unavailable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.policy.marks import UPSTREAM_STATES, VersionRefused
@@ -62,6 +62,7 @@ from p2pmods.proxy.ingest.fetch_result import (
     failure_verdict,
     synthesized_info,
 )
+from p2pmods.proxy.ingest.private_module_verifier import USE_GO_SUM
 from p2pmods.sources.upstream.errors import Abandoned, PolicyRefusal, Unreachable, Unresponsive
 from p2pmods.sources.upstream.prefix_search import is_redundant_probe
 from p2pmods.store.trust.evidence import SourceKind
@@ -234,9 +235,28 @@ class Fetcher:
         if h1 is not None and result.h1 not in (None, h1) and not result.proven:
             fetch = partial(self._fetch_by_hash, result, h1, request.cached_only)
             result = await self._by_hash.get(key.module.path, (key, h1, request.cached_only), fetch)
+        elif h1 is None and not request.cached_only and self._is_ambiguous(result):
+            result = await self._by_hash.get(key.module.path, key, partial(self._fetch_current, key))
         if not request.cached_only:
             await self._block_check.enforce(result)
         return result
+
+    def _is_ambiguous(self, result: FetchResult) -> bool:
+        """Return whether `go` has fetched this file by itself, and the node also has other content for it."""
+        if result.proven or result.h1 is None or not has_waiting_client():
+            return False
+        with suppress(StoreError):
+            row = self._store.file_rows.get(result.key)
+            if row is not None and row.source.kind is SourceKind.MODULE_CACHE:
+                return len(self._store.kept_hashes(row.key)) > 1 and self._store.signed_h1(row.key) is None
+        return False
+
+    async def _fetch_current(self, key: FileKey) -> FetchResult:
+        """Return the content that the origin has now, because nothing else can decide. Raises FetchFailed."""
+        if (found := await download_by_hash(self._ingester, self._upstream, key, None)) is not None:
+            return found
+        reason = f"the copies of {key.module} differ, and its origin did not deliver it"
+        raise FetchFailed(str(key), FailureVerdict.REFUSED, [Refused("cache", reason, advice=USE_GO_SUM)])
 
     async def _stored(self, request: FetchRequest) -> FetchResult | None:
         """Return the file if it needs no search. Raises VersionRefused."""

@@ -310,6 +310,10 @@ async def test_after_a_moved_tag_each_go_sum_gets_its_own_content(world, cluster
         await wait_kept(ann, LIB)
         assert (await ann.file(LIB, "info")).content == info
     clean(cache)
+    assert "differ" in (await ann.file(LIB, "zip")).text, "Without a go.sum, only the origin can decide."
+    world.upstream.add(LIB, world.zips[LIB])
+    assert (await ann.file(LIB, "zip")).content == world.zips[LIB]
+    world.upstream.remove(LIB)
     for node in (ann, bob):
         for sums, content in contents.items():
             get = await command(node, sums)

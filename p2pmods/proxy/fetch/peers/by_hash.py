@@ -171,8 +171,10 @@ async def receive_by_hash(
     return found
 
 
-async def download_by_hash(ingester: Ingester, upstream: Upstream, key: FileKey, h1: str) -> FetchResult | None:
-    """Download a file from the upstream for commands whose go.sum has `h1`. Return None on a mismatch or error."""
+async def download_by_hash(
+    ingester: Ingester, upstream: Upstream, key: FileKey, h1: str | None
+) -> FetchResult | None:
+    """Download a file from the upstream, and pin it. Return None after an error, or a mismatch with `h1`."""
     spool, found = ingester.spool(), None
     try:
         with suppress(SourceError, StoreError):
