@@ -174,7 +174,12 @@ class UpstreamHistory:
         return privacy.counts_as_public(path) == privacy.counts_as_public(other)
 
     async def is_published(
-        self, module: ModuleVersion, source: str, access: PastAccess, *, cached_only: bool = False
+        self,
+        module: ModuleVersion,
+        source: str,
+        access: PastAccess = PastAccess.NOTHING,
+        *,
+        cached_only: bool = False,
     ) -> bool:
         """Return whether the version was published or imported instead of coming from `source`. Raises StoreError.
 

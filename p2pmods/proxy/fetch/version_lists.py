@@ -428,10 +428,13 @@ class VersionLists:
         old = OldAnswer(path, query_key, cause, version, highest, is_dropped)
         if not isinstance(cause, (AccessDenied, NotFound)):
             return old
+        module = ModuleVersion(path, version)
+        if isinstance(cause, NotFound) and not await self._history.is_published(module, cause.source):
+            return old  # Its past access does not matter, and looking that up waits for the disk.
         access = await self._history.past_access(path, cause.source)
         if access is PastAccess.NOTHING and isinstance(cause, AccessDenied):
             return old
-        is_published = await self._history.is_published(ModuleVersion(path, version), cause.source, access)
+        is_published = await self._history.is_published(module, cause.source, access)
         return replace(old, past_access=access, is_published=is_published)
 
     async def _from_upstream(
