@@ -75,7 +75,7 @@ async def read_infos(
         places = [place for module in modules if module not in found for place in _places(module)]
         if not places:
             break
-        reader = CommitReader(Repository(clone.directory, clone.directory, clone.directory), environ, git_timeout)
+        reader = _reader(clone, environ, git_timeout)
         with suppress(UserError):  # The clone may be damaged, or `go clean` may be deleting it.
             objects = await reader.read_objects([name for place in places for name in (place.commit, *place.go_mods)])
             for place in places:
@@ -83,6 +83,22 @@ async def read_infos(
                 if info is not None and _has_module(clone, place, objects, hashes[place.module]):
                     found[place.module] = format_info(info)
     return found
+
+
+async def is_branch_tip(
+    cache: ModuleCache, info: Info, branch: str, environ: Mapping[str, str], git_timeout: float
+) -> bool:
+    """Return whether the version's commit is the last one that `go` has fetched from `branch`. Raises UserError."""
+    origin = info.origin or {}
+    for clone in await trio.to_thread.run_sync(cache.clones, abandon_on_cancel=True):
+        if clone.url == origin.get("URL"):
+            tips = {ref.name: ref.target for ref in await _reader(clone, environ, git_timeout).refs()}
+            return (f"refs/heads/{branch}", origin.get("Hash")) in tips.items()
+    return False
+
+
+def _reader(clone: Clone, environ: Mapping[str, str], git_timeout: float) -> CommitReader:
+    return CommitReader(Repository(clone.directory, clone.directory, clone.directory), environ, git_timeout)
 
 
 def _places(module: ModuleVersion) -> Iterator[_Place]:

@@ -15,13 +15,18 @@ import trio
 
 from p2pmods.base.concurrency.request_context import FetchPurpose
 from p2pmods.base.errors import P2pmodsError, Refused, describe_error
-from p2pmods.base.system.files import modified_at
+from p2pmods.base.system.files import modified_at, read_regular
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.builds.projects.cache_writer import read_chunks
-from p2pmods.builds.projects.clone_infos import read_infos
+from p2pmods.builds.projects.clone_infos import is_branch_tip, read_infos
+from p2pmods.go.gomod.info import MAX_INFO, parse_info
 from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.version_query import may_move
+from p2pmods.proxy.fetch.query_keys import key_of
 from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.store.trust.evidence import Source, SourceKind
+from p2pmods.store.trust.file_verification import check_info
+from p2pmods.store.types import SavedResponse
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -65,7 +70,7 @@ class CacheCollector:
         self._searched: BoundedDict[Path, tuple[int, int]] = BoundedDict(MAX_SEARCHED)
 
     async def collect(self, wanted: CacheNeeds) -> None:
-        """Store the wanted files that only Go's cache has, and their commit times. Raises StoreError."""
+        """Store the wanted files that only Go's cache has, their commit times and branches. Raises StoreError."""
         cache = wanted.cache
         for need in await trio.to_thread.run_sync(self._find_unkept, wanted, abandon_on_cancel=True):
             with self._storing(wanted, need.key) as source:
@@ -79,6 +84,18 @@ class CacheCollector:
             key = FileKey(module, FileKind.INFO)
             with self._storing(wanted, key) as source:
                 await self._ingester.ingest_metadata(key, data, source)
+        for key, branch in _branch_candidates(wanted):
+            with self._storing(wanted, key) as source:
+                if self._may_keep(wanted, key):
+                    await self._keep_branch(cache, key, branch, source)
+
+    async def _keep_branch(self, cache: ModuleCache, key: FileKey, branch: str, source: Source) -> None:
+        """Save the `.info` file as the old answer for `@branch`, if `go` has resolved that query to it."""
+        body = await trio.to_thread.run_sync(read_regular, cache.download / key.url_path, MAX_INFO)
+        check_info(key, body)
+        if await is_branch_tip(cache, parse_info(body), branch, self._environ, self._limits.read_timeout):
+            save = self._store.upstream_lists.save_response
+            await trio.to_thread.run_sync(save, key.module.path, key_of(branch), SavedResponse(body, source))
 
     def _decision(self, wanted: CacheNeeds, module: ModuleVersion) -> PrivacyDecision:
         return self._privacy.for_project(wanted.versions[module].private, module.path)
@@ -141,6 +158,16 @@ class CacheCollector:
         except BaseException:
             spool.discard()
             raise
+
+
+def _branch_candidates(wanted: CacheNeeds) -> Iterator[tuple[FileKey, str]]:
+    """Yield the `.info` file of each version that a command may have requested by a branch, with that branch."""
+    for target in wanted.targets:
+        package, _, query = target.partition("@")
+        if query and may_move(query):
+            for module, version in wanted.versions.items():
+                if version.is_selected and f"{package}/".startswith(f"{module.path}/"):
+                    yield FileKey(module, FileKind.INFO), query
 
 
 def _copy(path: Path, spool: Spool) -> None:

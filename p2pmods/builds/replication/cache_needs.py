@@ -37,7 +37,8 @@ class CacheNeeds:
     """The private `versions` that one cache should have, and all that is `listed` by the projects that use it.
 
     `patterns` are the values of GONOPROXY that it is used with. `in_trees` has the names of the private files in
-    each working tree's go.sum, by the project's directory.
+    each working tree's go.sum, by the project's directory. `targets` are those of the commands that have just used
+    Git, such as `PACKAGE@BRANCH`.
     """
 
     cache: ModuleCache
@@ -45,6 +46,7 @@ class CacheNeeds:
     versions: dict[ModuleVersion, NeededVersion] = field(default_factory=dict)
     listed: set[Need] = field(default_factory=set)
     in_trees: dict[str, set[str]] = field(default_factory=dict)
+    targets: set[str] = field(default_factory=set)
 
     def include(self, project: KnownProject, no_proxy: Patterns) -> None:
         """Add the project's working tree, and the fetched upstream of its current branch. Blocks."""

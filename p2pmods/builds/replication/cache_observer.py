@@ -120,6 +120,7 @@ class CacheObserver:
             return
         wanted = caches.setdefault(route.cache.directory, CacheNeeds(route.cache))
         wanted.patterns.add(route.no_proxy)
+        wanted.targets.update(command.targets)
         if not route.cache.exists():  # It has been cleaned already.
             history.record(route.cache).files.update(*wanted.in_trees.values())
         if command.tools:

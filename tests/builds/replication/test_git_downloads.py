@@ -23,7 +23,7 @@ LIB, TOOL = (ModuleVersion(f"{PRIVATE}/{name}", "v1.0.0") for name in ("lib", "t
 SETTINGS = {"team": replace(AGREED, patterns=Patterns(PRIVATE)), "no_proxy": PRIVATE, "no_sumdb": PRIVATE}
 
 
-async def test_a_tidied_version_with_its_time_and_a_tool_reach_a_seed(world, cluster):
+async def test_commit_times_branches_and_tools_are_kept(world, cluster):
     world.limits = replace(world.limits, projects=replace(QUICK, build_poll_interval=0.05))
     host = GitHost(world.directory / "host")
     host.commit(LIB.path, {"go.mod": f"module {LIB.path}\n", "lib.go": "package lib\n"}, LIB.version)
@@ -40,6 +40,13 @@ async def test_a_tidied_version_with_its_time_and_a_tool_reach_a_seed(world, clu
     await wait_until(lambda: has(seed, LIB, "info"))
     alone = await go(ann, app, f"list -m -json {LIB}", **shell | {"GOMODCACHE": f"{cache}-alone"})
     assert (await seed.file(LIB, "info")).json()["Time"] == json.loads(alone.stdout)["Time"]
+
+    host.commit(LIB.path, {"fix.go": "package lib\n"})
+    await go(ann, app, f"get {LIB.path}@main", **shell)
+    await wait_until(lambda: ann.node.store.upstream_lists.load_response(LIB.path, "main"))
+    version = (await ann.get(f"/cached-only/{LIB.path}/@v/main.info")).json()["Version"]
+    assert version != LIB.version
+    assert version in (app / "go.mod").read_text()
 
     home = write_files(world.directory / "home", {".profile": ""})
     await go(ann, home, f"install -toolexec=false {TOOL.path}@latest", check=False, **shell)  # Compiling is slow.
