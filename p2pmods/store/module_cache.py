@@ -20,7 +20,7 @@ from p2pmods.base.concurrency.supervision import log_internal_error
 from p2pmods.base.errors import InvalidPath, MalformedData, ZipRefused
 from p2pmods.base.system.files import modified_at, read_regular
 from p2pmods.go.gomod.h1 import hash_go_mod
-from p2pmods.go.gomod.info import MAX_VERSION, is_placeholder_info
+from p2pmods.go.gomod.info import MAX_VERSION, is_placeholder_info, placeholder_infos
 from p2pmods.go.gomod.modfile import MAX_GO_MOD
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version, unescape_text
 from p2pmods.go.gomod.version_list import sort_versions
@@ -150,6 +150,14 @@ class ModuleCache:
         """Return the module files whose paths match `patterns`, without listing the rest of the cache."""
         found = walk(self.download, lambda escaped: patterns.may_match_below(unescape_text(escaped)))
         return [key for key, _ in found if patterns.matches(key.module.path)]
+
+    def short_infos(self) -> Iterator[FileKey]:
+        """Yield the `.info` files that are small enough to be placeholders. This lists the whole cache."""
+        for key, name in walk(self.download):
+            if key.kind is FileKind.INFO:
+                with suppress(OSError):
+                    if os.lstat(name).st_size <= max(map(len, placeholder_infos(key.module))):
+                        yield key
 
     def sizes(self, is_wanted: Callable[[str], bool]) -> dict[FileKey, int]:
         """Return the size of each file whose module path `is_wanted` accepts. This lists the whole cache."""

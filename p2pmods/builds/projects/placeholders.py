@@ -90,7 +90,7 @@ class PlaceholderCleaner:
         for directory in filter(Path.is_absolute, {self._default_cache, *recorded}):
             with suppress(P2pmodsError):
                 cache = ModuleCache(directory)
-                for key in (key for key, _ in cache.scan()) if keys is None else keys:
+                for key in cache.short_infos() if keys is None else keys:
                     self.remove(cache, key)
 
     def remove(self, cache: ModuleCache, key: FileKey) -> bool:
