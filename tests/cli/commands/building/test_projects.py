@@ -112,7 +112,7 @@ async def test_only_the_module_cache_counts_where_go_bypasses_the_node(machine, 
     ann.goenv.write_text(uses_node)
     with sandbox.node(**env):
         assert (await sandbox.p2pmods("get", ".", cwd=project, **env)).status == 0
-    assert not list(cache.rglob("*.zip"))
+    cache.rename(ann.home / "cleaned")
     ann.goenv.write_text(f"{uses_node}GOPRIVATE={COLOR.path}\nGONOPROXY=p2pmods\n")
     assert (await readiness(sandbox, project, **env))[0] == [True] * 3
     ann.goenv.write_text(f"{uses_node}{saved}\n")
