@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import math
 import weakref
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, cast
 
@@ -32,7 +32,7 @@ import trio
 from p2pmods.base.concurrency.request_context import RequestContext, current_context, set_context, using_context
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 
     from p2pmods.base.concurrency.request_context import ClientEnv
 
@@ -189,6 +189,24 @@ def as_waiting_client(context: RequestContext | None = None) -> Iterator[None]:
         if not is_answered:  # Otherwise, the work that it leaves behind is meant to continue.
             for work in client.joined:
                 work._review_watches(has_disconnected=True)
+
+
+class WorkLock:
+    """A lock around network requests. The clients of all tasks that wait for it count as waiting for its holder.
+
+    With an ordinary lock, a retry would wait behind background work whose connection has died.
+    """
+
+    def __init__(self) -> None:
+        self._lock = trio.Lock()
+        self._waiters = Waiters()
+
+    @asynccontextmanager
+    async def held(self) -> AsyncIterator[None]:
+        with self._waiters.waiting():
+            async with self._lock:
+                with using_context(current_context()._replace(waiters=self._waiters)):
+                    yield
 
 
 def current_waiters() -> Waiters | None:

@@ -36,6 +36,7 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from p2pmods.base.concurrency.singleflight import Singleflight, gather
+from p2pmods.base.concurrency.waiting_clients import WorkLock
 from p2pmods.base.errors import (
     MalformedData,
     PeerError,
@@ -99,7 +100,7 @@ class VerifiedLog:
         self._consistent_trees: BoundedDict[Tree, None] = BoundedDict(limits.max_consistent_trees)
         self._tiles: BoundedDict[Position, bytes] = BoundedDict(limits.max_cached_tiles)
         self._singleflight: Singleflight[bytes] = Singleflight(nursery, (SourceError, SumdbError, PeerError))
-        self._merge_lock = trio.Lock()
+        self._merge_lock = WorkLock()
 
     @property
     def head(self) -> TreeHead | None:
@@ -154,7 +155,7 @@ class VerifiedLog:
 
     async def merge(self, head: TreeHead, source: LogSource) -> None:
         """Verify and store `head`, and make it the current head if it is newer."""
-        async with self._merge_lock:
+        async with self._merge_lock.held():
             self.raise_if_frozen()
             current = self.head
             if current is not None and head.size <= current.size:

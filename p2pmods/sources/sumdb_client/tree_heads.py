@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.concurrency.singleflight import Singleflight
+from p2pmods.base.concurrency.waiting_clients import WorkLock
 from p2pmods.base.errors import MalformedData, NotFound, SourceError, SumdbError, Unavailable
 from p2pmods.go.sumdb.note import has_all_signatures
 from p2pmods.go.sumdb.tiles import right_edge, width_in
@@ -46,7 +47,7 @@ class TreeHeads:
         self._no_source = NoSource(log.name)
         self._go_state = go_state
         self._singleflight: Singleflight[None] = Singleflight(nursery, _FAILURES)
-        self._advance_lock = trio.Lock()
+        self._advance_lock = WorkLock()
         self._last_attempt: tuple[bytes, float] = (b"", -math.inf)
         self.problem: str | None = None
 
@@ -87,7 +88,7 @@ class TreeHeads:
         """
         if self._has_record(record):
             return
-        async with self._advance_lock:
+        async with self._advance_lock.held():
             if self._has_record(record) or (local_only and await self._try_merge_locally(head)):
                 return
             await self._checker.advance_past(head, source)
