@@ -1,12 +1,16 @@
-"""A command does not wait behind a background lookup whose connection has died."""
+"""A command does not wait for a dead connection that it does not need."""
 
 import pytest
 import trio
 
 from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.proxy.fetch.search import Search
 from p2pmods.sources.upstream.limits import UpstreamLimits
 from simulations import upstream_faults
 from tests.polling import wait_until
+from tests.sessions import Command
+from tests.unresponsive_host import on_linux, unresponsive_listener, url_of
+from tests.world import WIDGET
 
 pytestmark = pytest.mark.slow
 
@@ -20,3 +24,20 @@ async def test_a_lookup_restarts_the_stalled_tile_that_it_waits_for(world):
         await wait_until(lambda: world.request_count("/tile/"))
         with trio.fail_after(20):  # The stalled request has a longer deadline.
             assert (await node.get(f"/sumdb/{world.log.name}/lookup/{second}")).status_code == 200
+
+
+@on_linux
+@pytest.mark.limits(upstream=UpstreamLimits(connect_timeout=2))
+async def test_get_does_not_wait_for_an_info_file_during_an_outage(world, monkeypatch):
+    with unresponsive_listener() as host:
+        async with world.node(upstream=url_of(host)) as node:
+            await node.file(WIDGET, "mod")
+            await wait_until(lambda: node.node.upstream.reachability.has_outage)
+            waits = []
+            monkeypatch.setattr(Search, "allow_upstream_again", lambda _search: waits.append(True))
+            get = await Command.begin(node, "", [], uses_reserve=True)
+            assert await get.get(WIDGET, "info") == 503
+            assert not waits
+            build = await Command.begin(node, "", [])
+            await build.get(WIDGET, "info")
+            assert waits

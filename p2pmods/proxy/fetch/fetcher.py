@@ -424,7 +424,11 @@ class Fetcher:
         is_info = key.kind is FileKind.INFO
         if is_info and (await self._can_synthesize(search.request) or await is_redundant_probe(key.module.path)):
             return False
-        return has_waiting_client() and current_context().purpose.may_prompt
+        context = current_context()
+        is_preparing = context.uses_reserve  # as `p2pmods get` is, which also requests files that no build reads
+        if is_info and is_preparing and self._upstream.state.is_down and self._upstream.reachability.has_outage:
+            return False
+        return has_waiting_client() and context.purpose.may_prompt
 
     def _team_advice(self, key: FileKey, h1: str | None) -> str:
         """Return the advice to create a team if only a peer's cache could still have the file, or else ""."""
