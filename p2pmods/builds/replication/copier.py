@@ -184,8 +184,8 @@ class Copier:
         key, pinned, max_size = need.key, self._store.pinned, need.size * SIZE_TOLERANCE
         if pinned.has(key, need.h1) or not mesh.policy.is_team_module(key.module.path):
             return
-        if not await trio.to_thread.run_sync(pinned.has_room_for_copy, max_size):
-            raise StoreError("there is no room for more copies of private modules")
+        if (problem := self._disk_limiter.full_reason(need.size)) is not None:
+            raise StoreError(problem)
         mark = partial(pinned.mark_expendable, key, need.h1)
         await self._private_modules.copy(mesh, key, need.h1, self._foreground, max_size, on_stored=mark)
 
