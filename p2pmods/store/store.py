@@ -30,6 +30,7 @@ from p2pmods.store.corruption_checks import FileVerifier, Scrubber, ScrubReport
 from p2pmods.store.counts import StoreCounts
 from p2pmods.store.datadir import fs, lifecycle
 from p2pmods.store.datadir.layout import Layout
+from p2pmods.store.datadir.vanished import VanishedZips
 from p2pmods.store.eviction_and_withdrawal import Evictor, Withdrawer
 from p2pmods.store.files.manifests import COPY_SUFFIX, ManifestFiles
 from p2pmods.store.files.sumdb import FROZEN_FILE
@@ -84,6 +85,7 @@ class Store:
         self.all_marks = core.marks.all
         self._generation_rules = self.rules  # the rules that `generation` has accounted for
         self.verdicts = Verdicts(core.database, core.clock, core.limits)
+        self.vanished = VanishedZips(core.layout)
         self.bucket_queue = BucketQueue(core.database, includes_unproven=uploads_private)
         self.file_rows = core.rows  # for queries; files are added and removed through this class
         self.side_tables = core.side_tables  # likewise for queries
