@@ -107,9 +107,8 @@ class Follower:
         with self._lock:
             self._projects.locate_exclusions()
             projects = {project.directory: project for project in self._projects.all()}
-            for directory in self._watches.copy().keys() - projects.keys():  # expired or removed
+            for directory in self._watches.copy().keys() - projects.keys():  # resting or removed
                 del self._watches[directory]
-                self._projects.version += 1
             installed = cache(partial(installed_go, self.environ))
             for directory in self._visitor.visit_all(projects, lambda name: self._check(projects[name], installed)):
                 self._projects.update(directory, None, NOT_RESPONDING)

@@ -32,7 +32,7 @@ class SessionLimits:
 class ProjectLimits:
     """Limits for the list of projects, and for the background work that follows and replicates them."""
 
-    project_ttl: float = 30 * 86400.0  # after its last use, for a project that was not added by hand
+    project_ttl: float = 30 * 86400.0  # without a use, after which a project rests unless it was added by hand
     max_projects: int = 250  # beyond this, a deleted one or else the least recently used one is forgotten
     max_removed: int = 1000  # removed directories that are remembered
     follow_interval: float = 15.0  # between checks of each project's go.mod, go.sum and Git refs

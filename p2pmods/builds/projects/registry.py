@@ -1,7 +1,8 @@
 """The list of this machine's projects and of the files that they need, which is saved in DATA/projects.json.
 
 A project is a directory with a go.mod or a go.work. The node learns of one when a command uses it, and never scans
-the disk.
+the disk. A project that has not been used for a month is *resting*: the node remembers what it needed, but neither
+reads its directory nor downloads anything for it, until a command uses it again.
 """
 
 from __future__ import annotations
@@ -125,7 +126,7 @@ class KnownProject:
     problem: str = field(default="", kw_only=True)
     location: Location = field(default=UNKNOWN, kw_only=True)
     committed: Committed = field(default_factory=Committed, kw_only=True)
-    is_added: bool = False  # by `p2pmods projects add`, so it does not expire
+    is_added: bool = False  # by `p2pmods projects add`, so it never rests
     is_local: bool = False  # an exclusion covers it
     real_path: str = ""
     id: bytes = field(default_factory=lambda: secrets.token_bytes(_ID_SIZE))
@@ -156,14 +157,13 @@ class _Saved(NamedTuple):
 class Projects:
     """The known projects. All methods are thread-safe, and may block to read or write the file.
 
-    `version` changes whenever the files to keep may have changed. `missing` has the directories that were not found
-    when they were last checked. Once the list has been read, `exclusions` has the local and the removed repositories.
+    `missing` has the directories that were not found when they were last checked. Once the list has been read,
+    `exclusions` has the local and the removed repositories.
     """
 
     def __init__(
         self, data: Path, clock: Callable[[], float], limits: ProjectLimits, *, is_followed: bool = False
     ) -> None:
-        self.version = 0
         self.on_git_download: Listeners[[GoCommand]] = Listeners()  # called after a command has used Git
         self.missing: set[str] = set()
         self.exclusions = Exclusions()
@@ -179,6 +179,17 @@ class Projects:
         self._teams: Mapping[str, Patterns] = {}
         self._has_located_exclusions = False
         self._saved_at = 0.0
+        self._version = 0
+        self._resting_count = 0
+
+    @property
+    def version(self) -> int:
+        """A number that grows whenever the files to keep may have changed, also through time alone. Never blocks."""
+        count = 0 if self._loaded is None else len(self.resting())
+        if count != self._resting_count:
+            self._resting_count = count
+            self._version += 1
+        return self._version
 
     @property
     def _projects(self) -> dict[str, KnownProject]:
@@ -190,16 +201,26 @@ class Projects:
         return self._loaded
 
     def all(self) -> list[KnownProject]:
-        """Return the projects that have not expired, newest first, except that the `missing` ones come last."""
-        return sorted(self._unexpired(), key=lambda project: project.directory in self.missing)
+        """Return the projects that are not resting, newest first, except that the `missing` ones come last."""
+        now = self._clock()
+        active = [project for project in self.known() if not self._is_resting(project, now)]
+        return sorted(active, key=lambda project: project.directory in self.missing)
+
+    def resting(self) -> list[KnownProject]:
+        """Return the resting projects, newest first. Their directories may be gone without being `missing`."""
+        now = self._clock()
+        return [project for project in self.known() if self._is_resting(project, now)]
+
+    def known(self) -> list[KnownProject]:
+        """Return both the active and the resting projects, newest first."""
+        return list(reversed(self._projects.values()))
 
     def find(self, directory: str) -> KnownProject | None:
         """Return the project in `directory`, under any of its names."""
         return self._projects.get(self._names.get(real_path(directory), directory))
 
-    def _unexpired(self) -> list[KnownProject]:
-        oldest = self._clock() - self._limits.project_ttl
-        return [project for project in reversed(self._projects.values()) if project.is_added or project.at > oldest]
+    def _is_resting(self, project: KnownProject, now: float) -> bool:
+        return not project.is_added and now - project.at >= self._limits.project_ttl
 
     def unconfirmed(self) -> list[str] | None:
         """Return the directories that are hidden only because the file was damaged.
@@ -290,7 +311,7 @@ class Projects:
             new = Exclusions([exclusion])
             others = (project for name, project in self._projects.items() if name not in same)
             self._loaded = {project.directory: project for project in others if not new.removes(project.location)}
-            self.version += 1
+            self._version += 1
             self._save(must_save=True)
         return bool(same)
 
@@ -329,7 +350,7 @@ class Projects:
         if any(old != new for old, new in found.items()):
             with self._lock:
                 self.exclusions = self.exclusions.with_items(found.get(item, item) for item in self.exclusions.items)
-                self.version += 1
+                self._version += 1
                 self._save()
 
     def remember_teams(self, current: Mapping[str, Patterns]) -> Mapping[str, Patterns]:
@@ -418,7 +439,7 @@ class Projects:
     def set_platforms(self, platforms: frozenset[str]) -> None:
         if platforms != self.platforms:
             self.platforms = platforms
-            self.version += 1
+            self._version += 1
 
     @property
     def _names(self) -> dict[str, str]:
@@ -441,10 +462,10 @@ class Projects:
             needs = _with_earlier(needs, project)
         problem = UNREAD if old is None and self.is_followed else project.problem
         new = replace(self._with_needs(project, needs), settings=settings, at=now, modes=modes, problem=problem)
-        others = {other.directory: other for other in reversed(self._unexpired()) if other is not old}
+        others = {name: other for name, other in self._projects.items() if other is not old}
         self.missing.discard(new.directory)
         self._loaded = self._within_limit({**others, new.directory: new})
-        if old is None or must_save or replace(new, at=old.at) != old or now - old.at >= self._limits.project_ttl:
+        if old is None or must_save or replace(new, at=old.at) != old or self._is_resting(old, now):
             self._commit(old, new, must_save=must_save)
         elif abs(now - self._saved_at) > _SAVE_INTERVAL:
             self._save()
@@ -457,7 +478,7 @@ class Projects:
         return tuple(sorted([new, *others[: MAX_MODES - 1]]))
 
     def _within_limit(self, projects: dict[str, KnownProject]) -> dict[str, KnownProject]:
-        """Drop the projects beyond the limit: first the missing ones, and then the least recently used.
+        """Drop the projects beyond the limit: first the missing ones, and then the least recently used, which rest.
 
         Unread projects have a limit of their own, so that a directory that is soon deleted never displaces one.
         """
@@ -476,7 +497,7 @@ class Projects:
         return replace(project, listed=listed, build=tuple(known.get(need, need) for need in needs.build))
 
     def _commit(self, old: KnownProject | None, new: KnownProject, *, must_save: bool = False) -> None:
-        self.version += 1
+        self._version += 1
         self._save(must_save=must_save)
         if old is None or old.build != new.build:
             self.on_changed.notify([need.key.module for need in new.build if need.is_zip])

@@ -35,7 +35,7 @@ class Audience:
         self._owner = cache(self._find_owner)
         self._owners: dict[str, set[str | None]] = defaultdict(set)  # by repository, or by directory outside one
         self._read = set[str]()  # the repositories whose committed modules are known
-        for project in projects.all():
+        for project in projects.known():
             location = project.whole_location
             self._owners[location.repository or project.real_path].update(map(self._owner, location.modules))
             for repository, modules in project.committed.modules.items():

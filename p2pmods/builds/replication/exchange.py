@@ -18,7 +18,7 @@ from p2pmods.base.concurrency.backoff import Backoff, FailureLog, Retry
 from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import MalformedData, PeerError, PeerRefused
-from p2pmods.builds.replication.team import Neighbor, Team, read_catalogs, write_catalogs
+from p2pmods.builds.replication.team import LOG_START, Neighbor, Team, read_catalogs, write_catalogs
 from p2pmods.config.joined_swarms import is_successor
 from p2pmods.protocol.replication.catalogs import MEMBER_QUOTA, ProjectSet
 from p2pmods.protocol.replication.messages import (
@@ -51,6 +51,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 MAX_ATTEMPTS: Final = 3  # to read a teammate's log after one notice
+# Seconds by which the clock must have moved, in either direction, before a log is read from its start again. The
+# catalogs in it that were too old or too new may be current then.
+RELIST_INTERVAL: Final = 6 * 3600
 
 
 class CatalogExchange:
@@ -104,9 +107,8 @@ class CatalogExchange:
                     teams[name] = Team(mesh, old.catalogs, is_outdated=old.is_outdated)
                 else:
                     catalogs = await trio.to_thread.run_sync(read_catalogs, self._data, mesh.swarm)
-                    teams[name] = Team(
-                        mesh, catalogs, catalogs.cursor.position, is_outdated=mesh.node_id in catalogs.members
-                    )
+                    has_own = mesh.node_id in catalogs.members or mesh.node_id in catalogs.expired
+                    teams[name] = Team(mesh, catalogs, catalogs.cursor.position, is_outdated=has_own)
             self.teams = teams
 
     async def _team_of(self, mesh: Mesh) -> Team | None:
@@ -117,10 +119,10 @@ class CatalogExchange:
     async def _save(self, team: Team) -> None:
         catalogs, position = team.catalogs, team.catalogs.cursor.position
         if position != team.saved and self._save_retry.is_due and team.mesh in self._meshes():
+            members = {**catalogs.expired, **catalogs.members}
+            sets = {**catalogs.expired_sets, **catalogs.sets}
             try:
-                await trio.to_thread.run_sync(
-                    write_catalogs, self._data, team.mesh.swarm, catalogs.members, catalogs.sets
-                )
+                await trio.to_thread.run_sync(write_catalogs, self._data, team.mesh.swarm, members, sets)
             except OSError as error:
                 self._save_retry.failed(error.strerror or str(error))
             else:
@@ -193,6 +195,9 @@ class CatalogExchange:
         waiting = sorted(team.neighbors.items(), key=lambda item: -item[1].attempts)
         with trio.move_on_after(self._limits.exchange_timeout):
             for node, neighbor in waiting:
+                if neighbor.epoch and abs(time.time() - neighbor.listed_at) > RELIST_INTERVAL:
+                    neighbor.listed_at = time.time()
+                    neighbor.cursor, neighbor.attempts = LOG_START, MAX_ATTEMPTS
                 if neighbor.attempts:
                     neighbor.attempts -= 1
                     with error_boundary("an exchange of projects", peer=node), suppress(PeerError):

@@ -43,16 +43,16 @@ class Extras:
     ) -> dict[Need, PrivacyDecision]:
         """Return the files for the rest of the projects' repositories.
 
-        The patterns of all projects apply, because one repository can contain several of them. GOSUMDB=off
+        The patterns of all projects apply, even resting ones, because one repository can contain several. GOSUMDB=off
         covers every path, so it applies only within its own repository.
         """
-        projects = self.projects.all()
+        projects = self.projects.known()
         private = frozenset(lists for project in projects for lists in project.settings.private)
         without_mark = private - {SUMDB_OFF_MARK}
         marked = {project.location.repository for project in projects if SUMDB_OFF_MARK in project.settings.private}
         decide = cache(self.privacy.for_project)
         found: dict[Need, PrivacyDecision] = {}
-        for project in projects:
+        for project in self.projects.all():
             lists = private if project.location.repository in marked else without_mark
             for need in project.rest if is_included(project.whole_location) else ():
                 if (decision := decide(lists, need.path)).is_allowed:

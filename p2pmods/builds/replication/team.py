@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from p2pmods.protocol.identity.swarm import Swarm
 
 MAX_FILE_SIZE: Final = 512 << 20  # bytes; room for a team that has used up its quota
+LOG_START: Final = Cursor(bytes(ID_SIZE), 0)
 
 log = structlog.get_logger()
 
@@ -36,13 +37,15 @@ class Neighbor:
 
     `epoch` is the one in its last notice, and `cursor` is how far its log has been read. `attempts` are left for
     reading the rest. `told` is the position of this node's log in the last notice to it, which was sent at `told_at`.
+    `listed_at` is the Unix time at which the node last began to read the log from its start.
     """
 
     epoch: bytes = b""
-    cursor: Cursor = field(default_factory=lambda: Cursor(bytes(ID_SIZE), 0))
+    cursor: Cursor = LOG_START
     attempts: int = 0
     told: int | None = None
     told_at: float = 0.0
+    listed_at: float = 0.0
 
 
 @dataclass(eq=False, slots=True)
@@ -86,7 +89,7 @@ def read_catalogs(data: Path, swarm: Swarm) -> Catalogs:
 def write_catalogs(
     data: Path, swarm: Swarm, members: Mapping[str, Catalog], sets: Mapping[bytes, ProjectSet]
 ) -> None:
-    """Save a team's catalogs. Blocks. Raises OSError."""
+    """Save a team's catalogs, both current and expired. Blocks. Raises OSError."""
     numbers: dict[Need, int] = {}
     table = {
         "tag": swarm.discovery_tag,

@@ -3,6 +3,9 @@
 A member signs its own catalog, and every teammate stores it and passes it on, so it outlives the member's absence.
 A catalog is accepted only together with all of its sets, and until then the previous one stays. Sets are identified
 by their contents, so two members with the same project announce the same set.
+
+A catalog's serial is the time of its signing. If that is too long ago or in the future, this node's clock may be the
+wrong one, so the catalog is set aside instead of being forgotten. Any current catalog of its member replaces it.
 """
 
 from __future__ import annotations
@@ -99,14 +102,17 @@ def within_quota(sets: Mapping[bytes, ProjectSet]) -> dict[bytes, ProjectSet]:
 class Catalogs:
     """The newest catalog of each member of the team `team`, and their sets.
 
-    `members` and `sets` are replaced rather than changed, so another thread may read them. `epoch` is random. In all
-    methods, `now` is Unix time.
+    `members` has the current catalogs, and `expired` those that are set aside, which are not passed on. These and
+    their sets are replaced rather than changed, so another thread may read them. `epoch` is random. In all methods,
+    `now` is Unix time.
     """
 
     def __init__(self, team: str, epoch: bytes) -> None:
         self.team = team
         self.members: Mapping[str, Catalog] = {}
         self.sets: Mapping[bytes, ProjectSet] = {}
+        self.expired: Mapping[str, Catalog] = {}
+        self.expired_sets: Mapping[bytes, ProjectSet] = {}
         self.cursor = Cursor(epoch, 0)
         self._changed_at: dict[str, int] = {}
 
@@ -131,9 +137,12 @@ class Catalogs:
 
     def wants(self, node: str, serial: int, *, now: float) -> bool:
         """Return whether a catalog with this serial would be news."""
-        known = self.members.get(node)
-        is_newer = len(self.members) < MAX_MEMBERS if known is None else serial > known.announcement.serial
-        return is_newer and now - CATALOG_TTL < serial < now + MAX_CLOCK_ERROR
+        if not _is_current(serial, now):
+            return False
+        known = self.members.get(node) or self.expired.get(node)
+        if known is None:
+            return len(self.members) < MAX_MEMBERS
+        return serial > known.announcement.serial or not _is_current(known.announcement.serial, now)
 
     def check(self, catalog: Catalog) -> None:
         """Check what can be checked before the catalog's sets are downloaded. Raises MalformedData."""
@@ -174,7 +183,8 @@ class Catalogs:
         summaries = tuple(SetSummary(name, item.digest, len(item.needs)) for name, item in sorted(sets.items()))
         prefixes = b"".join(sorted({item.prefix for item in kept})[:MAX_KEPT_SETS])
         new = Announcement(node_id(key), self.team, tag, int(now), platform, summaries, prefixes)
-        if (known := self.members.get(new.node)) is not None and known.announcement.serial < now + MAX_CLOCK_ERROR:
+        known = self.members.get(new.node) or self.expired.get(new.node)
+        if known is not None and _is_current(known.announcement.serial, now):
             old = known.announcement
             if evolve(new, serial=old.serial) == old and now < old.serial + RENEW_INTERVAL:
                 return
@@ -193,21 +203,38 @@ class Catalogs:
             self._replace(node, members, known)
 
     def expire(self, is_member: Callable[[str], bool] = lambda _node: True, *, now: float) -> None:
-        """Forget the catalogs that are too old, and those of the nodes that are not in the team anymore."""
-        members = {
-            node: item
-            for node, item in self.members.items()
-            if now - CATALOG_TTL < item.announcement.serial and is_member(node)
-        }
-        if len(members) < len(self.members):
-            self.members, self.sets = members, _sets_of(members, self.sets)
-            self._changed_at = {node: self._changed_at[node] for node in members}
-            self.cursor = Cursor(self.cursor.epoch, self.cursor.position + 1)
+        """Set aside the catalogs that are not current, and bring back those that are. Forget former members."""
+        known = {node: item for node, item in {**self.expired, **self.members}.items() if is_member(node)}
+        members = {node: item for node, item in known.items() if _is_current(item.announcement.serial, now)}
+        expired = {node: item for node, item in known.items() if node not in members}
+        if members.keys() == self.members.keys() and expired.keys() == self.expired.keys():
+            return
+        sets = {**self.expired_sets, **self.sets}
+        self.expired, self.expired_sets = expired, _sets_of(expired, sets)
+        self.members, self.sets = members, _sets_of(members, sets)
+        self.cursor = Cursor(self.cursor.epoch, self.cursor.position + 1)
+        self._changed_at = {node: self._changed_at.get(node, self.cursor.position) for node in members}
 
     def _replace(self, node: str, members: Mapping[str, Catalog], sets: Mapping[bytes, ProjectSet]) -> None:
         self.members, self.sets = members, sets
         self.cursor = Cursor(self.cursor.epoch, self.cursor.position + 1)
         self._changed_at[node] = self.cursor.position
+        self._trim_expired()
+
+    def _trim_expired(self) -> None:
+        """Forget the expired catalogs that were replaced, and the oldest ones that exceed the team's quota."""
+        kept = [(node, item) for node, item in self.expired.items() if node not in self.members]
+        kept.sort(key=lambda entry: -entry[1].announcement.serial)
+        del kept[MAX_MEMBERS - len(self.members) :]
+        while kept and not fits({**_sets_of(dict(kept), self.expired_sets), **self.sets}.values(), TEAM_QUOTA):
+            del kept[len(kept) * 9 // 10 :]
+        if len(kept) < len(self.expired):
+            self.expired = dict(kept)
+            self.expired_sets = _sets_of(self.expired, self.expired_sets)
+
+
+def _is_current(serial: int, now: float) -> bool:
+    return now - CATALOG_TTL < serial < now + MAX_CLOCK_ERROR
 
 
 def _sets_of(members: Mapping[str, Catalog], sets: Mapping[bytes, ProjectSet]) -> dict[bytes, ProjectSet]:

@@ -1,4 +1,4 @@
-"""The list of projects: what is added, what expires, and what a restart keeps."""
+"""The list of projects: what is added, what rests, and what a restart keeps."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def machine(tmp_path):
     return RegistryHome(tmp_path)
 
 
-def test_project_expires_thirty_days_after_its_last_use_unless_it_was_added(machine):
+def test_project_rests_thirty_days_after_its_last_use_unless_it_was_added(machine):
     machine.projects.add(machine.path("added"), PLAIN, NEEDS, is_local=False)
     for name in ("once", "daily"):
         machine.projects.use(machine.path(name), PLAIN, NEEDS)
@@ -51,6 +51,7 @@ def test_project_expires_thirty_days_after_its_last_use_unless_it_was_added(mach
     machine.now += 2 * DAY
     machine.restart()
     assert machine.names() == ["daily", "added"]
+    assert [project.build for project in machine.projects.resting()] == [(WIDGET,)]
 
 
 def test_added_project_is_not_pushed_out_by_used_ones(machine):
