@@ -1,7 +1,8 @@
 """Decides which files of a module version belong in the bucket, and uploads those that it lacks.
 
 What verifies a file is uploaded before the file: the checksum record of a public module, or the signed manifest of a
-private one. So a kill at any moment leaves no file that a reader cannot verify.
+private one. So a kill at any moment leaves no file that a reader cannot verify. Any other private file is uploaded
+under its hash: one that is unsigned, or whose name is taken by other content, as after a moved tag.
 
 Writers need no lock and no conditional write. An object is replaced atomically, and only with bytes that have the
 same `h1:` hash, so any writer may win. An object of the expected size is assumed to be intact until a reader rejects
@@ -17,20 +18,23 @@ from typing import IO, TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.base.errors import MalformedData, NotFound, StoreChanged
+from p2pmods.base.errors import MalformedData, NotFound, StoreChanged, ZipRefused
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.policy.marks import VersionRefused
 from p2pmods.go.gomod.info import MAX_INFO, parse_info, shared_info
 from p2pmods.go.gomod.module import FileKey, FileKind, escape_path
 from p2pmods.go.gomod.version_list import MAX_LINES, MAX_LIST, format_list
 from p2pmods.go.sumdb.note import MAX_NOTE
+from p2pmods.proxy.ingest.spool import Spool
 from p2pmods.proxy.sharing.bucket_checksums import read_or_empty
-from p2pmods.sources.bucket.client import KeyWithheld
-from p2pmods.sources.bucket.layout import file_key, list_key, versions_prefix
+from p2pmods.sources.bucket.client import KeyWithheld, TooLarge
+from p2pmods.sources.bucket.layout import file_key, hash_key, hashes_prefix, list_key, versions_prefix
+from p2pmods.sources.upstream.limits import RESOURCE_KINDS
 from p2pmods.store.datadir.layout import parse_names
 from p2pmods.store.files.file_proxy import synthesized_info
 from p2pmods.store.files.manifests import manifest_name
 from p2pmods.store.trust.evidence import SumdbProof
+from p2pmods.store.trust.file_verification import check_mod, check_zip
 from p2pmods.store.trust.manifest import open_manifest
 
 if TYPE_CHECKING:
@@ -41,6 +45,7 @@ if TYPE_CHECKING:
     from p2pmods.proxy.sharing.bucket_checksums import ChecksumUploader
     from p2pmods.proxy.sharing.manifest_signer import ManifestSigner
     from p2pmods.sources.bucket.client import Bucket
+    from p2pmods.store.index.bucket_queue import FileContent
     from p2pmods.store.store import Store
     from p2pmods.store.trust.manifest import SignedManifest, Signers
     from p2pmods.store.types import StoredFile
@@ -97,37 +102,97 @@ class FileUploader:
             return await self._bucket.head(file_key(key)) is not None
         return False
 
+    async def confirm(self, key: FileKey, h1: str) -> bool:
+        """Download a local file's object, and return whether it has the hash `h1` and a reader can verify it.
+
+        A lost record or manifest is uploaded again. An object that fails the check is added to `damaged`.
+        """
+        if not self.may_upload(key.module, key.kind):
+            return False
+        named = await self._upload_evidence(key.module, await self._local_files(key.module))
+        if any((file.key, file.h1) == (key, h1) for file in named):
+            name = file_key(key)
+        elif self._privacy.counts_as_public(key.module.path) or self._store.signed_h1(key) == h1:
+            return False  # Its record or its signature is not in the bucket.
+        else:
+            name = hash_key(key, h1)
+        is_intact = await self._object_hash(name, key) == h1
+        if not is_intact:
+            self.damaged[name] = None
+        return is_intact
+
+    async def _object_hash(self, name: str, key: FileKey) -> str | None:
+        """Return the `h1:` hash of the object `name`, or None if it is missing or a reader would refuse it."""
+        spool = Spool(self._store.temp)
+        try:
+            await self._bucket.download(name, spool, RESOURCE_KINDS[key.kind].max_size)
+            return await trio.to_thread.run_sync(_hash, key, spool)
+        except (NotFound, TooLarge, MalformedData, ZipRefused):
+            return None
+        finally:
+            spool.discard()
+
     async def object_sizes(self, path: str) -> dict[str, int]:
-        """Return the key and size of each object of the module `path`."""
+        """Return the key and size of each object that the module `path` has under its name."""
+        return await self._list(versions_prefix(path))
+
+    async def _list(self, prefix: str) -> dict[str, int]:
         sizes: dict[str, int] = {}
-        async for page in self._bucket.pages(versions_prefix(path)):
+        async for page in self._bucket.pages(prefix):
             sizes.update((found.key, found.size) for found in page)
             if len(sizes) >= MAX_LISTED_OBJECTS:
                 break
         return sizes
 
-    async def upload(self, module: ModuleVersion, sizes: Mapping[str, int]) -> set[FileKind]:
-        """Upload the verified files that `sizes` lacks, and return the kinds of file that are now in the bucket."""
-        files = await self._upload_evidence(module) if self.may_upload(module) else []
+    async def upload(self, module: ModuleVersion, sizes: Mapping[str, int]) -> set[FileContent]:
+        """Upload the files that the bucket lacks, and return those that it now has. See `object_sizes`."""
+        if not self.may_upload(module):
+            return set()
+        files = await self._local_files(module)
+        uploaded = await self._upload_by_name(module, await self._upload_evidence(module, files), sizes)
+        rest = [file for file in files if (file.key.kind, file.h1) not in uploaded and not file.in_module_cache]
+        if rest and not self._privacy.counts_as_public(module.path):
+            uploaded |= await self._upload_by_hash(module, rest)
+        return uploaded
+
+    async def _upload_by_name(
+        self, module: ModuleVersion, files: list[StoredFile], sizes: Mapping[str, int]
+    ) -> set[FileContent]:
         if not files:
             return set()
-        uploaded = {FileKind.INFO}
+        uploaded: set[FileContent] = {(FileKind.INFO, None)}
         for file in files:
-            kind = file.key.kind
-            if kind not in uploaded and self.may_upload(module, kind) and await self._upload_file(file, sizes):
-                uploaded.add(kind)
-        await self._upload_info(FileKey(module, FileKind.INFO), sizes)
+            content = file.key.kind, file.h1
+            if content not in uploaded and await self._upload_file(file_key(file.key), file, sizes):
+                uploaded.add(content)
+        info = FileKey(module, FileKind.INFO)
+        await self._upload_info(file_key(info), info, sizes)
+        return uploaded
+
+    async def _upload_by_hash(self, module: ModuleVersion, files: list[StoredFile]) -> set[FileContent]:
+        sizes = await self._list(hashes_prefix(module))
+        info = FileKey(module, FileKind.INFO)
+        uploaded: set[FileContent] = set()
+        for file in files:
+            if file.h1 is not None and await self._upload_file(hash_key(file.key, file.h1), file, sizes):
+                uploaded.add((file.key.kind, file.h1))
+                if file.key.kind is FileKind.MOD:
+                    await self._upload_info(hash_key(info, file.h1), info, sizes)
+                    uploaded.add((FileKind.INFO, None))
         return uploaded
 
     async def remove(self, module: ModuleVersion) -> None:
-        """Delete the version's files, the zip first, and take it off the list."""
+        """Delete the version's objects, with every content that it has had, and take it off the list."""
         if self._is_hidden(module):
             return
         sizes = await self.object_sizes(module.path)
-        for kind in (FileKind.ZIP, FileKind.MOD, FileKind.INFO):
-            if (key := file_key(FileKey(module, kind))) in sizes:
-                with suppress(NotFound):  # Another writer was faster.
-                    await self._bucket.delete(key)
+        named = [file_key(FileKey(module, kind)) for kind in (FileKind.ZIP, FileKind.MOD, FileKind.INFO)]
+        keys = [key for key in (*named, manifest_name(module)) if key in sizes]
+        if self._signer is not None:
+            keys += await self._list(hashes_prefix(module))
+        for key in keys:
+            with suppress(NotFound):  # Another writer was faster.
+                await self._bucket.delete(key)
         await self.update_list(module.path)
 
     async def update_list(self, path: str) -> None:
@@ -141,24 +206,40 @@ class FileUploader:
                 return
             await self._bucket.put(list_key(path), wanted)
 
-    async def _upload_evidence(self, module: ModuleVersion) -> list[StoredFile]:
-        """Upload the version's record or manifest, and return the local `.mod` files and zips that it verifies."""
+    async def _upload_evidence(self, module: ModuleVersion, files: list[StoredFile]) -> list[StoredFile]:
+        """Upload the version's record or manifest, and return those of `files` that it verifies."""
         if not self._privacy.counts_as_public(module.path):
-            signed = None if self._signer is None else await self._signer.manifest(module)
-            if signed is None or not self._signers.accepts(signed):
+            if (signed := await self._trusted_manifest(module)) is None:
                 return []
-            files = [file for file in self._copies(module) if file.h1 == signed.manifest.h1(file.key.kind)]
+            files = [file for file in files if file.h1 == signed.manifest.h1(file.key.kind)]
             return files if files and await self._upload_manifest(signed) else []
         if (checksums := self._checksums) is None:
             return []
         files = [
             file
-            for file in self._copies(module)
+            for file in files
             if any(isinstance(item, SumdbProof) and item.database == checksums.name for item in file.evidence)
         ]
         if files:
             await checksums.upload(module, self.damaged)
         return files
+
+    async def _trusted_manifest(self, module: ModuleVersion) -> SignedManifest | None:
+        reply = None if self._signer is None else await self._signer.signed_manifest(module, or_copy=True)
+        signed = None if reply is None else open_manifest(reply.manifest, module)
+        return signed if signed is not None and self._signers.accepts(signed) else None
+
+    async def _local_files(self, module: ModuleVersion) -> list[StoredFile]:
+        """Return the version's `.mod` files and then its zips, with the intact pinned ones if it is private."""
+        files = self._copies(module)
+        if not self._privacy.counts_as_public(module.path):
+            files += await trio.to_thread.run_sync(self._pinned_files, module)
+        return sorted(files, key=lambda file: file.key.kind is FileKind.ZIP)
+
+    def _pinned_files(self, module: ModuleVersion) -> list[StoredFile]:
+        pinned = self._store.pinned
+        found = (pinned.find(file.key, file.h1) for file in pinned.files_for(module) if file.h1 is not None)
+        return [file for file in found if file is not None]
 
     def _copies(self, module: ModuleVersion) -> list[StoredFile]:
         keys = (FileKey(module, FileKind.MOD), FileKey(module, FileKind.ZIP))
@@ -177,7 +258,7 @@ class FileUploader:
                     if module not in self._conflicts:
                         self._conflicts[module] = None
                         log.warning(
-                            "not uploading a private module: the bucket has different content for this version",
+                            "the bucket has different content for a private version; uploading this one by hash",
                             module=str(module),
                             hint="if the bucket's copy is wrong, delete its files and its manifest",
                         )
@@ -191,7 +272,7 @@ class FileUploader:
             await self._bucket.put(manifest_name(module), signed.note)
         return True
 
-    async def _upload_info(self, key: FileKey, sizes: Mapping[str, int]) -> None:
+    async def _upload_info(self, name: str, key: FileKey, sizes: Mapping[str, int]) -> None:
         """Upload the shared part of the `.info`. Without one, upload the placeholder that a static proxy needs."""
         data = placeholder = synthesized_info(key.module)
         for file in self._store.indexed_copies(key):
@@ -200,18 +281,20 @@ class FileUploader:
                 if file.sha256 and parse_info(info).version == key.module.version:
                     data = info
                     break
-        size = sizes.get(file_key(key))
+        size = sizes.get(name)
         # A longer object may have an Origin that this copy lacks.
-        if size is None or file_key(key) in self.damaged or (data != placeholder and size < len(data)):
-            await self._put(key, data, len(data))
+        if size is None or name in self.damaged or (data != placeholder and size < len(data)):
+            await self._put(name, data, len(data))
 
-    async def _upload_file(self, file: StoredFile, sizes: Mapping[str, int]) -> bool:
-        """Upload `file` unless the bucket has it. Return False if the local copy is gone or has changed."""
-        if sizes.get(file_key(file.key)) == file.size and file_key(file.key) not in self.damaged:
+    async def _upload_file(self, name: str, file: StoredFile, sizes: Mapping[str, int]) -> bool:
+        """Upload `file` as `name` unless the bucket has it. Return False if it is refused, gone or has changed."""
+        if not self.may_upload(file.key.module, file.key.kind):
+            return False
+        if sizes.get(name) == file.size and name not in self.damaged:
             return True
         async with self._large_files if file.size > LARGE_FILE_SIZE else nullcontext():
             with suppress(StoreChanged), await self._open(file) as content:
-                await self._put(file.key, content, file.size)
+                await self._put(name, content, file.size)
                 return True
         return False
 
@@ -224,11 +307,18 @@ class FileUploader:
                 await self._store.get(file.key)
             raise
 
-    async def _put(self, key: FileKey, content: bytes | IO[bytes], size: int) -> None:
-        await self._bucket.put(file_key(key), content, size)
-        self.damaged.pop(file_key(key), None)
+    async def _put(self, name: str, content: bytes | IO[bytes], size: int) -> None:
+        await self._bucket.put(name, content, size)
+        self.damaged.pop(name, None)
         self.uploaded_files += 1
         self.uploaded_bytes += size
+
+
+def _hash(key: FileKey, spool: Spool) -> str | None:
+    """Check a download as a reader would, and return its hash. Blocks. Raises MalformedData or ZipRefused."""
+    if key.kind is FileKind.ZIP:
+        return check_zip(key, spool.size, spool.read, untrusted=True).h1
+    return check_mod(key, spool.read(0, spool.size)).h1
 
 
 def _version_list(path: str, sizes: Mapping[str, int]) -> bytes:

@@ -26,21 +26,21 @@ from p2pmods.base.problems import Problem
 from p2pmods.config.policy.marks import MarkState
 from p2pmods.proxy.sharing.bucket_checksums import read_or_empty
 from p2pmods.sources.bucket.client import BUCKET, NoPermission
-from p2pmods.sources.bucket.layout import ID_KEY
+from p2pmods.sources.bucket.layout import ID_KEY, named_key
 from p2pmods.store.datadir.layout import parse_names
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Iterator
+    from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 
     from p2pmods.base.reports.status import BucketUploadsReport
     from p2pmods.config.policy.marks import Mark
     from p2pmods.config.policy.rules import Rules
-    from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+    from p2pmods.go.gomod.module import FileKey, ModuleVersion
     from p2pmods.proxy.maintenance.limits import UploadLimits
     from p2pmods.proxy.sharing.bucket_checksums import ChecksumUploader
     from p2pmods.proxy.sharing.bucket_files import FileUploader
     from p2pmods.sources.bucket.client import Bucket
-    from p2pmods.store.index.bucket_queue import QueuedVersion
+    from p2pmods.store.index.bucket_queue import FileContent, QueuedVersion
     from p2pmods.store.store import Store
 
 ID_SIZE: Final = 32  # hex digits
@@ -116,6 +116,30 @@ class BucketWriter:
             while self._problem is None and (self._changed.is_set() or not self._is_resting):  # noqa: ASYNC110
                 await trio.sleep(self._limits.batch_delay)
 
+    async def confirm(self, files: Sequence[tuple[FileKey, str]]) -> set[tuple[FileKey, str]]:
+        """Return those of the local `files` that the bucket serves now with their hashes, and queue the rest again.
+
+        This downloads each file. It gives up if the bucket keeps failing.
+        """
+        confirmed: set[tuple[FileKey, str]] = set()
+        failures = 0
+        for key, h1 in files:
+            try:
+                if await self._files.confirm(key, h1):
+                    confirmed.add((key, h1))
+                    continue
+            except _FAILURES:
+                failures += 1
+            self._requeue(key.module)  # The pass reports a failure.
+            if failures >= self._limits.max_failures:
+                break
+        return confirmed
+
+    def _requeue(self, module: ModuleVersion) -> None:
+        """Queue a version when the next pass starts, so that the current one cannot dequeue it."""
+        self._to_repair.add(module)
+        self.wake()
+
     def _on_rows_changed(self, _keys: Iterable[FileKey]) -> None:
         """Start a pass. The store calls this from any thread."""
         with suppress(trio.RunFinishedError):
@@ -129,7 +153,7 @@ class BucketWriter:
     def _on_damaged(self, key: str) -> None:
         """Overwrite the object once this node has a verified copy, which is usually on its way from the upstream."""
         self._files.damaged[key] = None
-        path, is_module_file, name = key.partition("/@v/")
+        path, is_module_file, name = named_key(key).partition("/@v/")
         if is_module_file and len(self._to_repair) < self._limits.max_pending_repairs:
             self._to_repair.update(file.module for file, _ in parse_names(path, [name]))
         elif not is_module_file and self._checksums is not None:
@@ -247,13 +271,13 @@ class BucketWriter:
         path = versions[0].module.path
         is_wanted = any(self._files.may_upload(queued.module) for queued in versions)
         sizes = await self._files.object_sizes(path) if is_wanted else {}
-        done: list[tuple[QueuedVersion, set[FileKind]]] = []
+        done: list[tuple[QueuedVersion, set[FileContent]]] = []
         for queued in itertools.takewhile(lambda _: not self._has_given_up, versions):
             try:
                 done.append((queued, await self._files.upload(queued.module, sizes)))
             except _FAILURES as error:
                 self._record_failure(error)
-        if any(kinds for _, kinds in done):
+        if any(uploaded for _, uploaded in done):
             await self._files.update_list(path)
         await trio.to_thread.run_sync(self._queue.finish, done)
         self._is_count_stale.set()

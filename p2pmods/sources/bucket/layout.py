@@ -2,16 +2,21 @@
 
 They are the paths of the module proxy protocol, as in `DATA/modules`, so a web server in front of the bucket is a
 static GOPROXY. A module's file is at `FileKey.url_path`.
+
+A private file that no trusted manifest lists is under `MODULE/@h1/VERSION/` instead, and is named after its hash.
+That is no path of the protocol, so neither `go` nor an older node finds it.
 """
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.go.gomod.module import escape_path
+from p2pmods.go.gomod.h1 import h1_digest
+from p2pmods.go.gomod.module import escape_path, escape_version
 
 if TYPE_CHECKING:
-    from p2pmods.go.gomod.module import FileKey
+    from p2pmods.go.gomod.module import FileKey, ModuleVersion
 
 ID_KEY: Final = "p2pmods-bucket-id"  # the first object that a writer creates
 ALIASES_KEY: Final = "p2pmods-aliases"  # exists once every older object has its alias
@@ -21,6 +26,25 @@ PROBE_KEY: Final = "p2pmods-probe"  # No such object exists, and "not found" is 
 def file_key(key: FileKey) -> str:
     """Return the key of a `.info`, `.mod` or `.zip` file."""
     return key.url_path
+
+
+def hashes_prefix(module: ModuleVersion) -> str:
+    """Return the prefix of the version's files that are stored by hash."""
+    return f"{escape_path(module.path)}/@h1/{escape_version(module.version)}/"
+
+
+def hash_key(key: FileKey, h1: str) -> str:
+    """Return the key of a file that is stored by hash. For an `.info`, `h1` is the hash of the version's go.mod.
+
+    No object has the key of an invalid hash.
+    """
+    digest = h1_digest(h1) or b""
+    return f"{hashes_prefix(key.module)}{digest.hex()}.{key.kind.value}"
+
+
+def named_key(key: str) -> str:
+    """Turn a `hash_key` into the `file_key` of the same file. Any other key is returned as it is."""
+    return re.sub(r"/@h1/([^/]+)/[0-9a-f]+\.", r"/@v/\1.", key)
 
 
 def alias_key(key: str) -> str:

@@ -1,12 +1,15 @@
-"""The queue of uploads to the bucket, which is the part of the `files` table that has not been uploaded yet.
+"""The queue of uploads to the bucket, which consists of the index rows whose files have not been uploaded yet.
 
-A node that writes to a bucket adds the column `in_bucket` to that table. It holds the row's checksum (`seal`) at the
+A node that writes to a bucket adds the column `in_bucket` to `files`. It holds the row's checksum (`seal`) at the
 time of the upload, or its bitwise complement if the file was skipped because it must not be uploaded. Every other
 row is queued. So a file joins the queue in the transaction that caches it, and joins it again when its row changes,
 for example when it gets a proof. There is no second journal that a crash could leave behind.
 
-An older release ignores the column. A rebuilt index lacks it, which queues everything again. That costs no upload,
-because the uploader first looks at what the bucket has.
+An older release ignores the column, but would fail on one in the `pinned` table. So a pinned file is queued until
+`pinned_uploads` has a copy of its row. That copy outlives an eviction, and then says which member sent the file.
+
+A rebuilt index lacks both, which queues everything again. That costs no upload, because the uploader first looks at
+what the bucket has.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.go.gomod.module import FileKind, ModuleVersion
-from p2pmods.store.index.database import decoding
+from p2pmods.store.index.database import CREATE_PINNED_TABLE, decoding
 
 if TYPE_CHECKING:
     import sqlite3
@@ -29,21 +32,48 @@ _SET_UP: Final = (
     "CREATE TABLE bucket (url TEXT NOT NULL, id BLOB NOT NULL, tree INTEGER NOT NULL)",
     "INSERT INTO bucket VALUES ('', x'', 0)",
 )
+_SET_UP_PINNED: Final = (
+    CREATE_PINNED_TABLE,
+    """CREATE TABLE IF NOT EXISTS pinned_uploads (
+        path TEXT, version TEXT, kind TEXT, h1 TEXT, peer TEXT NOT NULL, at REAL, is_uploaded INTEGER NOT NULL,
+        PRIMARY KEY (path, version, kind, h1)
+    ) WITHOUT ROWID""",
+)
 # Parameter 1 says whether files without a proof count. An `.info` never has one, and goes with its version's files.
 _IS_QUEUED: Final = (
     "in_bucket IS NOT seal AND in_bucket IS NOT ~seal AND sha256 != '' AND (?1 OR proven OR kind = 'info' AND EXISTS"
     " (SELECT 1 FROM files AS o WHERE o.path = f.path AND o.version = f.version AND o.proven))"
     " AND last_requested >= 0"  # See `FileRows.guest_files`.
 )
-_QUEUED: Final = f"SELECT DISTINCT path, version FROM files AS f INDEXED BY files_not_in_bucket WHERE {_IS_QUEUED}"  # noqa: S608
+_PINNED: Final = "pinned LEFT JOIN pinned_uploads USING (path, version, kind, h1, at)"
+# The queued versions that follow the path and version in parameters 2 and 3.
+_QUEUED: Final = (
+    "SELECT path, version FROM files AS f INDEXED BY files_not_in_bucket"  # noqa: S608 (constants only)
+    f" WHERE {_IS_QUEUED} AND (path, version) > (?2, ?3)"
+    f" UNION SELECT path, version FROM {_PINNED} WHERE ?1 AND is_uploaded IS NULL AND (path, version) > (?2, ?3)"
+)
+# A file that has come back from the bucket keeps its earlier source.
+_FINISH_PINNED: Final = (
+    "INSERT INTO pinned_uploads VALUES (?, ?, ?, ?, ?, ?, ?) ON CONFLICT DO UPDATE"
+    " SET at = excluded.at, is_uploaded = excluded.is_uploaded,"
+    " peer = CASE WHEN excluded.peer IN (SELECT url FROM bucket) THEN peer ELSE excluded.peer END"
+)
+
+# One of a version's files: its kind and its `h1:` hash, which an `.info` lacks.
+FileContent = tuple[FileKind, str | None]
 
 
 @dataclass(frozen=True, slots=True)
 class QueuedVersion:
-    """A version with queued files. `rows` has the kind, the place and the checksum of each of its rows."""
+    """A version with queued files.
+
+    `rows` has the place and the checksum of each row in `files`. `pinned` has the source and the arrival time of
+    each pinned file.
+    """
 
     module: ModuleVersion
-    rows: tuple[tuple[FileKind, int, int], ...]
+    rows: tuple[tuple[FileContent, int, int], ...]
+    pinned: tuple[tuple[FileContent, str, float], ...]
 
 
 class BucketQueue:
@@ -58,12 +88,14 @@ class BucketQueue:
 
     def select_bucket(self, url: str, bucket_id: bytes | None = None) -> bool:
         """Queue all files and return True if the earlier uploads went to another bucket. None matches any ID."""
+        if not self._database.query_separately(_is_set_up):
+            self._database.write(_set_up)
         if self._read("SELECT 1 FROM bucket WHERE url = ? AND id = COALESCE(?, id)", (url, bucket_id)):
             return False
 
         def reset(connection: sqlite3.Connection) -> None:
-            for statement in () if _is_set_up(connection) else _SET_UP:
-                connection.execute(statement)
+            _set_up(connection)
+            connection.execute("UPDATE pinned_uploads SET at = NULL")
             connection.execute("UPDATE files SET in_bucket = NULL WHERE in_bucket IS NOT NULL")
             connection.execute("UPDATE bucket SET url = ?, id = ?, tree = 0", (url, bucket_id or b""))
 
@@ -72,25 +104,30 @@ class BucketQueue:
 
     def page(self, after: ModuleVersion | None, limit: int) -> list[QueuedVersion]:
         """Return up to `limit` queued versions that follow `after`, ordered by path."""
-        sql = (
-            "SELECT path, version, kind, place, seal FROM files WHERE (path, version) IN"  # noqa: S608 (constants only)
-            f" ({_QUEUED} AND (path, version) > (?2, ?3) ORDER BY path, version LIMIT ?4) ORDER BY path, version"
-        )
+        sql = f"{_QUEUED} ORDER BY path, version LIMIT ?4"
         last = (after.path, after.version) if after else ("", "")
 
         def query(connection: sqlite3.Connection) -> list[QueuedVersion]:
-            found: dict[tuple[str, str], list[tuple[FileKind, int, int]]] = {}
-            rows = connection.execute(sql, (self.includes_unproven, *last, limit)) if _is_set_up(connection) else ()
+            names = connection.execute(sql, (self.includes_unproven, *last, limit)) if _is_set_up(connection) else ()
             with decoding():
-                for path, version, kind, place, seal in rows:
-                    found.setdefault((path, version), []).append((FileKind(kind), place, seal))
-                return [QueuedVersion(ModuleVersion(*name), tuple(files)) for name, files in found.items()]
+                return [_read_version(connection, ModuleVersion(*name)) for name in names]
 
         return self._database.query_separately(query)
 
     def count(self) -> int:
         """Return the number of queued versions."""
-        return sum(count for (count,) in self._read(f"SELECT COUNT(*) FROM ({_QUEUED})", (self.includes_unproven,)))  # noqa: S608
+        rows = self._read(f"SELECT COUNT(*) FROM ({_QUEUED})", (self.includes_unproven, "", ""))  # noqa: S608
+        return sum(count for (count,) in rows)
+
+    def upload_states(self) -> dict[tuple[str, str], bool]:
+        """Map the name and hash of each stored zip and pinned file to True if it is uploaded, or False if queued."""
+        sql = (
+            "SELECT path, version, kind, h1, in_bucket IS seal FROM files AS f"  # noqa: S608 (constants only)
+            f" WHERE kind = 'zip' AND place = 0 AND (in_bucket IS seal OR {_IS_QUEUED})"
+            f" UNION ALL SELECT path, version, kind, h1, is_uploaded FROM {_PINNED} WHERE ?1 AND is_uploaded IS NOT 0"
+        )
+        rows = self._read(sql, (self.includes_unproven,))
+        return {(f"{path}@{version}.{kind}", h1): bool(done) for path, version, kind, h1, done in rows}
 
     def zips(self) -> dict[tuple[str, str], bool]:
         """Map the path and version of a stored zip to True if it is in the bucket, and to False if it is queued."""
@@ -100,26 +137,34 @@ class BucketQueue:
         )
         return {(path, version): bool(done) for path, version, done in self._read(sql, (self.includes_unproven,))}
 
-    def finish(self, versions: Iterable[tuple[QueuedVersion, Collection[FileKind]]]) -> None:
-        """Dequeue versions, each with the kinds of file that are now in the bucket. Its other files were skipped.
+    def finish(self, versions: Sequence[tuple[QueuedVersion, Collection[FileContent]]]) -> None:
+        """Dequeue versions, each with the files that are now in the bucket. Its other files were skipped.
 
         A row that has changed since `page` returned it stays queued.
         """
         values = [
-            (seal if kind in uploaded else ~seal, queued.module.path, queued.module.version, kind.value, place)
+            (seal if (kind, h1) in uploaded else ~seal, queued.module.path, queued.module.version, kind.value, place)
             for queued, uploaded in versions
-            for kind, place, seal in queued.rows
+            for (kind, h1), place, seal in queued.rows
         ]
         self._write("UPDATE files SET in_bucket = ? WHERE (path, version, kind, place) = (?, ?, ?, ?)", values)
+        pinned = [
+            (queued.module.path, queued.module.version, kind.value, h1, source, at, (kind, h1) in uploaded)
+            for queued, uploaded in versions
+            for (kind, h1), source, at in queued.pinned
+        ]
+        self._write(_FINISH_PINNED, pinned)
 
     def requeue(self, modules: Iterable[ModuleVersion]) -> None:
         """Queue the cached files of `modules` again."""
         values = [(module.path, module.version) for module in modules]
         self._write("UPDATE files SET in_bucket = NULL WHERE path = ? AND version = ?", values)
+        self._write("UPDATE pinned_uploads SET at = NULL WHERE path = ? AND version = ?", values)
 
     def requeue_skipped(self) -> None:
         """Queue the skipped files again, because a rule or a private pattern may have changed."""
         self._write("UPDATE files SET in_bucket = NULL WHERE in_bucket IS NOT seal AND in_bucket = ~seal", [()])
+        self._write("DELETE FROM pinned_uploads WHERE NOT is_uploaded", [()])
 
     def tree_size(self) -> int:
         """Return the value that `save_tree_size` saved for this bucket, or 0."""
@@ -139,6 +184,27 @@ class BucketQueue:
             self._database.write(lambda connection: _is_set_up(connection) and connection.executemany(sql, values))
 
 
+def _read_version(connection: sqlite3.Connection, module: ModuleVersion) -> QueuedVersion:
+    name = module.path, module.version
+    rows = connection.execute("SELECT kind, h1, place, seal FROM files WHERE path = ? AND version = ?", name)
+    pinned = connection.execute("SELECT kind, h1, peer, at FROM pinned WHERE path = ? AND version = ?", name)
+    return QueuedVersion(
+        module,
+        tuple(((FileKind(kind), h1), place, seal) for kind, h1, place, seal in rows),
+        tuple(((FileKind(kind), h1), source, at) for kind, h1, source, at in pinned),
+    )
+
+
+def _set_up(connection: sqlite3.Connection) -> None:
+    """Add the queue to the index. An older release may have added the part for the `files` table."""
+    for statement in _SET_UP_PINNED if _has_table(connection, "bucket") else (*_SET_UP, *_SET_UP_PINNED):
+        connection.execute(statement)
+
+
 def _is_set_up(connection: sqlite3.Connection) -> bool:
     """Return whether the index has the queue. Every query checks, because the index can be rebuilt at any time."""
-    return bool(connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'bucket'").fetchall())
+    return _has_table(connection, "pinned_uploads")
+
+
+def _has_table(connection: sqlite3.Connection, name: str) -> bool:
+    return bool(connection.execute("SELECT 1 FROM sqlite_master WHERE name = ?", (name,)).fetchall())

@@ -37,8 +37,12 @@ async def uploads(client: Client):
 
 async def wait_uploaded(client: Client, *modules: ModuleVersion) -> None:
     """Wait until the node has recorded that the zips are in the bucket."""
-    zips = client.node.store.bucket_queue.zips
-    await wait_until(lambda: all(zips().get((module.path, module.version)) for module in modules), interval=0.02)
+    await wait_until(lambda: uploaded(client) >= {f"{module}.zip" for module in modules}, interval=0.02)
+
+
+def uploaded(client: Client) -> set[str]:
+    """Return the names of the files that the node has recorded as uploaded."""
+    return {name for (name, _), is_uploaded in client.node.store.bucket_queue.upload_states().items() if is_uploaded}
 
 
 def private_node(world, name, **settings):

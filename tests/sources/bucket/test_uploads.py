@@ -198,7 +198,7 @@ async def test_eviction_takes_uploaded_zips_and_spares_queued_ones(world, local,
     eager = replace(QUICK, first_check_delay=0.05)
     world.limits = replace(world.limits, maintenance=eager, store=StoreLimits(in_use_duration=0))
     async with writer(world, local.as_uri(), disk_limit=DiskLimit(int(size * 1.1), None)) as seed:
-        await wait_until(lambda: len(seed.node.store.bucket_queue.zips()) == 1)
+        await wait_until(lambda: len(seed.node.store.bucket_queue.upload_states()) == 1)
     assert [path.parent.parent.name for path in (world.directory / "seed/modules").rglob("*.zip")] == ["gadget"]
 
 
