@@ -127,7 +127,7 @@ class _DescriptorLock:
 _PID_FILE: Final = "lock.pid"  # separate from the lock file, because Windows does not allow reading a locked file
 # Names that p2pmods creates in the data directory. docs/reference/interfaces.md describes each.
 _KNOWN_NAMES: Final = re.compile(
-    "modules|pinned|sumdb|evidence|quarantine|leases|members|rosters|swarms|containers|clones|tmp|lock"
+    "modules|pinned|witnesses|sumdb|evidence|quarantine|leases|members|rosters|swarms|containers|clones|tmp|lock"
     r"|index\..*|audit(\.old)?\.jsonl|\.?config\.toml(\.[0-9a-f]{16}|\.lock)?|\.?identity\.key(\.[0-9a-f]{16})?"
     r"|lock\.pid|service\.(log|starts)|replicate\.hinted"
     r"|\.?(build-cache|cache-history|go-private|names|node|off|private|projects|publish|seed|service|setup|swarms"

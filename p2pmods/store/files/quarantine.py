@@ -18,12 +18,13 @@ import threading
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.store.datadir import fs
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from p2pmods.go.gomod.module import FileKey
+    from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.store.datadir.layout import Layout
     from p2pmods.store.limits import StoreLimits
 
@@ -110,6 +111,13 @@ def move_to_quarantine(layout: Layout, key: FileKey, path: Path, now: float, lim
         return None
     _prune(layout.quarantine, limits)
     return name
+
+
+def quarantined_files(layout: Layout, module: ModuleVersion) -> list[Path]:
+    """Return the files of `module` that are in quarantine."""
+    names = (_slug(str(FileKey(module, kind))) for kind in FileKind)
+    pattern = re.compile(rf"[0-9]+-({'|'.join(map(re.escape, names))})-[0-9a-f]+")
+    return [path for path in layout.quarantine.glob("*") if pattern.fullmatch(path.name)]
 
 
 def _prune(directory: Path, limits: StoreLimits) -> None:
