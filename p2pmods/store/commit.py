@@ -35,6 +35,7 @@ from p2pmods.store.types import StoredFile, evidence_strength
 
 if TYPE_CHECKING:
     from p2pmods.store.core import StoreCore
+    from p2pmods.store.pinned import PinnedFiles
     from p2pmods.store.trust.file_verification import VerifiedFile
 
 MAX_EVIDENCE: Final = 16  # evidence items stored per file
@@ -48,7 +49,8 @@ class Committer:
     Every method blocks on disk syncs, so call it in a worker thread.
     """
 
-    def __init__(self, core: StoreCore, verifier: FileVerifier) -> None:
+    def __init__(self, core: StoreCore, verifier: FileVerifier, pinned: PinnedFiles) -> None:
+        self._pinned = pinned
         self._core = core
         self._verifier = verifier
 
@@ -99,6 +101,8 @@ class Committer:
         if existing.key.kind is FileKind.INFO:
             self._core.generation += 1  # No hash covers an .info file, so different bytes are not a conflict.
             return None
+        if not verified.proven:  # After a moved tag, a go.sum may still list the old content.
+            self._pinned.keep_replaced(existing)
         self._core.quarantine(existing, f"replaced by a different, better verified copy from {verified.source.id}")
         return None
 

@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import StoreError, problem_of
+from p2pmods.base.util.listeners import Listeners
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir import fs, lifecycle
 from p2pmods.store.files import quarantine
@@ -77,6 +78,7 @@ class StoreCore:
             self.database.close()
             raise
         self.file_proxy: Final = FileProxy(layout, self.rows, self.upstream_lists, clock)
+        self.on_damaged: Final[Listeners[[FileKey, str]]] = Listeners()  # gets the key and h1 of a lost copy
         self.generation = 0
         self.disk_error: str | None = self.database.read_only_reason
         self.signers: Final = signers
@@ -198,6 +200,11 @@ class StoreCore:
 
     def quarantine(self, stored: StoredFile, reason: str) -> None:
         """Move a file into quarantine, or raise StoreError. The caller must hold the module path's lock."""
+        self.move_to_quarantine(stored, reason, is_pinned=False)
+        self.forget([stored])
+
+    def move_to_quarantine(self, stored: StoredFile, reason: str, *, is_pinned: bool) -> None:
+        """Move, log and count a file, but leave its row. Raises StoreError."""
         self.generation += 1
         try:
             kept_as = quarantine.move_to_quarantine(self.layout, stored.key, stored.path, self.clock(), self.limits)
@@ -205,9 +212,8 @@ class StoreCore:
             kept_as = None
         except OSError as error:
             raise fs.store_error("quarantine", stored.path, error) from error
-        self.audit.quarantined(stored.key, reason, kept_as)
+        self.audit.quarantined(stored.key, reason, kept_as, is_pinned=is_pinned)
         self.counters.add(QUARANTINED, 1, stored.size)
-        self.forget([stored])
 
 
 def _inode(path: Path) -> int | None:

@@ -1,20 +1,15 @@
 """Detect corruption of stored files, and quarantine the corrupt ones.
 
-`FileVerifier` verifies a file again when its status has changed. `Scrubber` periodically reads every file, even if
-its status has not.
+`FileVerifier` verifies a file again when its status has changed. See also `scrubber.py`.
 """
 
 from __future__ import annotations
 
 import errno
 import os
-from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-import trio
-
-from p2pmods.base.concurrency.supervision import error_boundary, stop_if_cancelled
 from p2pmods.base.errors import MalformedData, StoreError, ZipRefused
 from p2pmods.go.gomod.info import MAX_INFO
 from p2pmods.go.gomod.modfile import MAX_GO_MOD
@@ -23,7 +18,7 @@ from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.store.datadir import fs
 from p2pmods.store.files.file_proxy import synthesized_info, synthesized_row
 from p2pmods.store.files.quarantine import hash_file
-from p2pmods.store.index.recovery import placeholder_row, walk
+from p2pmods.store.index.recovery import placeholder_row
 from p2pmods.store.trust.evidence import Source, SourceKind
 from p2pmods.store.trust.file_verification import (
     CheckedFile,
@@ -44,7 +39,7 @@ if TYPE_CHECKING:
 
 
 # Errors that are caused by a lack of resources and say nothing about the file.
-_RESOURCE_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
+RESOURCE_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
 
 
 class FileVerifier:
@@ -72,7 +67,7 @@ class FileVerifier:
                 self._core.forget([row] if row else [])
                 return None
             except OSError as error:
-                if error.errno in _RESOURCE_ERRNOS:
+                if error.errno in RESOURCE_ERRNOS:
                     raise fs.store_error("open", known.path, error) from error
                 self._core.quarantine(known, f"cannot be opened: {error.strerror}")
                 return None
@@ -214,87 +209,3 @@ def stored_file(verified: VerifiedFile, path: Path, status: os.stat_result) -> S
         evidence=verified.evidence,
         fingerprint=fs.fingerprint(status),
     )
-
-
-# bytes; the rate limit charges at least this per file, because opening one also takes time
-MIN_SCRUB_COST: Final = 64 << 10
-_SCRUB_BATCH_SIZE: Final = 64
-
-
-@dataclass(frozen=True, slots=True)
-class ScrubReport:
-    """The files and bytes read in one scrub, and the number of files that were corrupt or missing."""
-
-    files: int
-    bytes: int
-    damaged: int
-
-
-class Scrubber:
-    """Finds silent disk corruption by periodically reading every file, even if its status has not changed.
-
-    The index records when each file was last read, and the oldest are read first, so even a node that runs an hour a
-    day eventually covers all files.
-    """
-
-    def __init__(self, core: StoreCore, verifier: FileVerifier) -> None:
-        self._core = core
-        self._verifier = verifier
-
-    async def scrub(self) -> ScrubReport:
-        """Run one scrub; see `Store.scrub`. Raises StoreError.
-
-        This first checks the index, and adds the files that have no row because a crash interrupted their commit.
-        """
-        await trio.to_thread.run_sync(self._core.database.check)
-        await trio.to_thread.run_sync(self._add_missing_rows)
-        files = size = damaged = 0
-        while batch := await trio.to_thread.run_sync(self._due):
-            for stored in batch:
-                is_intact = await trio.to_thread.run_sync(self._check, stored)
-                files, size, damaged = files + 1, size + stored.size, damaged + (not is_intact)
-                await trio.sleep(max(stored.size, MIN_SCRUB_COST) / self._core.limits.scrub_rate)
-        return ScrubReport(files, size, damaged)
-
-    def _due(self) -> list[StoredFile]:
-        now, age = self._core.clock(), self._core.limits.scrub_interval
-        return self._core.rows.due_for_scrub(_SCRUB_BATCH_SIZE, now - age, now + age)
-
-    def _check(self, stored: StoredFile) -> bool:
-        """Verify one file from disk. Return False if it is no longer in the store."""
-        _drop_from_page_cache(stored)
-        found: StoredFile | None = stored
-        failure = None
-        with error_boundary("cache read", file=str(stored.key)):
-            try:
-                found = self._verifier.verify(stored.key, force=True)
-            except StoreError as error:  # A disk failure affects all files, so stop the scrub.
-                failure = error
-        if failure is not None:
-            raise failure
-        self._core.rows.record_read(stored.key, self._core.clock())
-        return found is not None or stored.synthesized
-
-    def _add_missing_rows(self) -> None:
-        core = self._core
-        for key, _ in walk(core.layout.modules):
-            stop_if_cancelled()
-            if core.rows.get(key) is None and not core.marks.lookup(key):
-                with error_boundary("cache read", file=str(key)), suppress(StoreError):
-                    self._verifier.verify(key)
-        for path in core.rows.paths():
-            stop_if_cancelled()
-            with core.path_lock(path):
-                core.update_file_proxy(path)
-
-
-def _drop_from_page_cache(stored: StoredFile) -> None:
-    """Make the next read come from the disk instead of the kernel's page cache."""
-    if not hasattr(os, "posix_fadvise"):
-        return
-    with suppress(OSError):
-        descriptor, _ = fs.open_regular(stored.path)
-        try:
-            os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
-        finally:
-            os.close(descriptor)

@@ -53,6 +53,7 @@ class StoreStatistics:
     modules: int = 0
     files: int = 0
     bytes: int = 0
+    pinned_bytes: int = 0  # not part of `bytes`
     linked_bytes: int = 0  # the part of `bytes` that is in hard links into Go's module cache, as last counted
     quarantined: int = 0
     alarms: tuple[Alarm, ...] = ()
@@ -82,6 +83,7 @@ class StoreCounts:
         self._stored_zips = self._module_cache_zips = 0
         self._unproven: tuple[int, dict[str, int]] = (-1, {})
         self._unproven_zips: tuple[int, set[tuple[str, str]]] = (-1, set())
+        self._pinned_zips: tuple[int, set[tuple[str, str]]] = (-1, set())  # with `PinnedFiles.changes` instead
         self._in_module_cache: tuple[int, Usage] = (-1, Usage())
         self._next_count_at = 0.0  # monotonic time before which the module cache is not recounted
         self.linked_bytes = 0  # the size of the zips that `find_linked_zips` found last
@@ -103,6 +105,7 @@ class StoreCounts:
             modules=modules,
             files=files,
             bytes=size,
+            pinned_bytes=self._pinned.used_bytes(),
             linked_bytes=min(self.linked_bytes, size),
             quarantined=total.get(QUARANTINED, FileTraffic()).files,
             alarms=alarms,
@@ -158,10 +161,11 @@ class StoreCounts:
 
     def unproven_zips(self) -> set[tuple[str, str]]:
         """Return the path and version of each zip without a proof, including pinned ones. Raises StoreError."""
-        writes = self._core.database.writes
-        if self._unproven_zips[0] != writes:
-            pinned = {(module.path, module.version) for module in self._pinned.modules(FileKind.ZIP)}
-            self._unproven_zips = writes, pinned.union(self._core.rows.unproven_zips())
+        if self._pinned_zips[0] != (changes := self._pinned.changes):
+            modules = (key.module for key in self._pinned.requested() if key.kind is FileKind.ZIP)
+            self._pinned_zips = changes, {(module.path, module.version) for module in modules}
+        if self._unproven_zips[0] != (changes := changes + self._core.database.writes):
+            self._unproven_zips = changes, self._pinned_zips[1].union(self._core.rows.unproven_zips())
         return self._unproven_zips[1]
 
     def refresh(self) -> None:

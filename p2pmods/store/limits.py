@@ -17,9 +17,7 @@ class StoreLimits:
     max_quarantine_bytes: int = 1 << 30  # fits two zips of the maximum size; the newest file is always kept
     max_pinned_bytes: int = 4 << 30  # total size of pinned files; a dropped one is requested from peers again
     max_refusals: int = 10_000  # refused files that `p2pmods why` can report
-    max_provenance_records: int = (
-        100_000  # applies separately to sources of pinned files and uploads of private files
-    )
+    max_provenance_records: int = 100_000  # records of each kind, such as uploads, that a compacted audit log keeps
     max_saved_responses: int = 50_000  # upstream responses to version queries, for use during an outage
     max_unsaved_verdicts: int = 100_000  # verdicts waiting to be written; new ones are dropped beyond this
 

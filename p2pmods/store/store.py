@@ -26,15 +26,17 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.alarms import AlarmRecords
 from p2pmods.store.commit import Committer, Content
 from p2pmods.store.core import StoreCore
-from p2pmods.store.corruption_checks import FileVerifier, Scrubber, ScrubReport
+from p2pmods.store.corruption_checks import FileVerifier
 from p2pmods.store.counts import StoreCounts
 from p2pmods.store.datadir import fs, lifecycle
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.datadir.vanished import VanishedZips
 from p2pmods.store.eviction_and_withdrawal import Evictor, Withdrawer
 from p2pmods.store.files.manifests import COPY_SUFFIX, ManifestFiles
+from p2pmods.store.files.quarantine import quarantined_files
 from p2pmods.store.files.sumdb import FROZEN_FILE
 from p2pmods.store.files.temp import TempFile
+from p2pmods.store.files.witnesses import WitnessFiles
 from p2pmods.store.free_space import low_space_message, using_reserved_space
 from p2pmods.store.index.audit_rotation import rotate_audit
 from p2pmods.store.index.bucket_queue import BucketQueue
@@ -42,6 +44,7 @@ from p2pmods.store.index.upstream_verdicts import Verdicts
 from p2pmods.store.module_cache import ModuleCache, ModuleCacheScanner
 from p2pmods.store.pinned import PinnedFiles
 from p2pmods.store.savings import Savings
+from p2pmods.store.scrubber import Scrubber, ScrubReport
 from p2pmods.store.traffic import TrafficRecorder
 from p2pmods.store.trust.evidence import Pin, SourceKind
 from p2pmods.store.trust.file_verification import admit
@@ -95,15 +98,17 @@ class Store:
         self._lock = lock
         self.limits = core.limits
         self._verifier = FileVerifier(core)
-        self._committer = Committer(core, self._verifier)
+        self.pinned = PinnedFiles(core)
+        self._committer = Committer(core, self._verifier, self.pinned)
         self._withdrawer = Withdrawer(core)
         self._evictor = Evictor(core, self.traffic.requested)
-        self._scrubber = Scrubber(core, self._verifier)
+        self._scrubber = Scrubber(core, self._verifier, self.pinned)
         self._limiter = trio.CapacityLimiter(core.limits.max_verify_threads)
-        self.pinned = PinnedFiles(core.layout, core.side_tables, core.limits.max_pinned_bytes)
         self.savings = Savings(core.counters, core.unused_files)
         self.manifests = ManifestFiles(core.layout)
         self.copied_manifests = ManifestFiles(core.layout, COPY_SUFFIX)
+        self.witnesses = WitnessFiles(core.layout, core.side_tables)
+        self.on_damaged = core.on_damaged
         self.alarms = AlarmRecords(core, self._withdrawer)
         self.counts = StoreCounts(core, self.pinned, self.savings, self.alarms)
         self._logged_refusals: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_MAX_LOGGED_EVENTS)
@@ -416,8 +421,8 @@ class Store:
     def promote_pinned(self, pinned_file: StoredFile, expected: ExpectedHash) -> None:
         """Move a pinned file into the store, now that `expected` makes it valid for every client. Blocks.
 
-        A file that is corrupt or does not match `expected` is recorded as refused and deleted instead. Raises
-        StoreError, VersionRefused.
+        A file that does not match `expected` is recorded as refused, and quarantined if it is corrupt. The file stays
+        pinned if the store keeps other content for its version. Raises StoreError, VersionRefused.
         """
         try:
             checked, _ = self.pinned.check(pinned_file.key, pinned_file.path)
@@ -426,12 +431,15 @@ class Store:
                 with fs.stream_regular(pinned_file.path) as stream:
                     while part := stream.read(fs.CHUNK_SIZE):
                         temp.write(part)
-                self.commit(verified, temp)
+                stored = self.commit(verified, temp)
         except (MalformedData, ZipRefused, HashMismatch) as error:
             self.refuse(pinned_file.key, pinned_file.source, str(error))
+            self.pinned.find_damage(pinned_file)
         except OSError as error:
             raise fs.store_error("read", pinned_file.path, error) from error
-        fs.remove(pinned_file.path)
+        else:
+            if stored.h1 == pinned_file.h1:
+                self.pinned.discard(pinned_file, "moved into modules/")
 
     def add_evidence(self, file: StoredFile | FileKey, *evidence: Evidence) -> StoredFile | None:
         """Add `evidence` to a file and return its new row. A FileKey refers to the copy in the store.
@@ -498,6 +506,26 @@ class Store:
         """
         return self._evictor.evict(candidate, reason)
 
+    def evict_pinned(self, file: StoredFile, reason: str) -> int:
+        """Remove one of `pinned.all_files`, and return the number of bytes freed. Blocks. Raises StoreError.
+
+        Returns 0 and keeps the file if it arrived or was requested recently, or was replaced after it was listed. The
+        version's last file takes its `.info` and its copied manifest along. An accepted manifest always stays.
+        """
+        module = file.key.module
+        with self._core.path_lock(module.path):
+            freed = self.pinned.evict(file, reason)
+            if freed is None:
+                return 0
+            rows = [row for kind in (FileKind.MOD, FileKind.ZIP) for row in self.rows_for(FileKey(module, kind))]
+            rows += self.pinned.rows_for(module)
+            if not rows:
+                self.witnesses.remove(module)
+            if all(row.in_module_cache for row in rows):
+                self.copied_manifests.remove(module)
+                self.drop_info(FileKey(module, FileKind.INFO), reason)
+            return freed
+
     def roll_back(self, files: Iterable[VerifiedFile]) -> None:
         """Remove those of `files` that were committed, after the rest of their version failed to commit. Blocks."""
         for verified in files:
@@ -519,11 +547,16 @@ class Store:
 
     def remove(self, module: ModuleVersion) -> RemoveReport:
         """Remove all files of `module` and leave a tombstone, which takes effect even if this raises StoreError."""
-        self.manifests.remove(module)
-        self.copied_manifests.remove(module)
-        report = self._withdrawer.remove(module)
-        self.pinned.remove(module)
-        return report
+        try:
+            return self._withdrawer.remove(module)
+        finally:
+            self.manifests.remove(module)
+            self.copied_manifests.remove(module)
+            self.witnesses.remove(module)
+            self.pinned.remove(module)
+            for path in quarantined_files(self._core.layout, module):
+                with fs.as_store_error("remove", path), suppress(FileNotFoundError):
+                    fs.unlink(path)
 
     def lift_tombstone(self, module: ModuleVersion) -> bool:
         """Remove the tombstone because the user wants `module` again. Return False if there was none."""

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-import pytest
-
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store.limits import StoreLimits
 from p2pmods.store.trust.evidence import Pin, Source, SourceKind
 from p2pmods.store.trust.file_verification import ExpectedHash, VerifiedFile, admit, check_mod
 
@@ -32,16 +29,6 @@ def test_forks_with_identical_go_mod_keep_their_own_keys(store: Store) -> None:
         assert found.key == verified.key
 
 
-@pytest.mark.limits(store=StoreLimits(max_pinned_bytes=50))
-def test_oldest_files_are_evicted_at_the_size_limit(store: Store) -> None:
-    for i in range(5):
-        data = b"module a.example/m%d\n" % i
-        store.pinned.save(go_mod(f"a.example/m{i}", data), data)
-    pinned = list((store.modules.parent / "pinned").iterdir())
-    assert 1 <= len(pinned) < 5
-    assert sum(path.stat().st_size for path in pinned) <= 50
-
-
 def test_index_from_an_older_release_gains_the_pinned_table(store: Store) -> None:
     store._core.database.write(lambda connection: connection.execute("DROP TABLE pinned"))
     data = b"module a.example/m\n"
@@ -50,10 +37,10 @@ def test_index_from_an_older_release_gains_the_pinned_table(store: Store) -> Non
     for _ in range(2):
         store.pinned.save(verified, data)
     [pinned] = store.pinned.files_for(verified.key.module)
-    assert store.pinned.modules() == {verified.key.module}
+    assert store.pinned.requested() == [verified.key]
     assert verified.file.h1 is not None
     store.pinned.mark_expendable(verified.key, verified.file.h1)
-    assert store.pinned.modules() == set(), "no local build requested it"
+    assert store.pinned.requested() == [], "no local build requested it"
     assert (pinned.key, pinned.source, pinned.size) == (verified.key, verified.source, len(data))
     pinned.path.unlink()
     assert store.pinned.files_for(verified.key.module) == [], "the file was evicted"

@@ -60,14 +60,26 @@ class DeferredWrites:
 
         A command whose purpose is to store files always waits.
         """
-        while self.get(key) not in (None, data) or len(self._queue) >= MAX_WRITES or self._bytes >= MAX_BYTES:
-            await self._write_first(1)
+        await self._make_room(key, data)
         if current_context().uses_reserve:
             await self.wait_empty()
             await trio.to_thread.run_sync(save)
         elif not self._queue and not self._delay():
             await trio.to_thread.run_sync(save)
-        elif key not in self._queue:
+        else:
+            self._enqueue(key, data, save)
+
+    async def sync_later(self, sync: Callable[[], None]) -> None:
+        """Queue `sync`, which flushes a file that is already written. This waits only if the queue is full."""
+        await self._make_room(sync, b"")
+        self._enqueue(sync, b"", sync)
+
+    async def _make_room(self, key: Hashable, data: bytes) -> None:
+        while self.get(key) not in (None, data) or len(self._queue) >= MAX_WRITES or self._bytes >= MAX_BYTES:
+            await self._write_first(1)
+
+    def _enqueue(self, key: Hashable, data: bytes, save: Callable[[], None]) -> None:
+        if key not in self._queue:
             if not self._queue:
                 self._nursery.start_soon(self._drain)
             self._queue[key] = _Write(data, save)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from typing import TYPE_CHECKING, NamedTuple
 
 from p2pmods.protocol.replication.needs import Need
@@ -61,7 +62,9 @@ class Inventory:
     def downloaded_since(self, needs: Iterable[Need], at: float) -> int:
         """Return the size of those zips that came over the network after the Unix time `at`. Blocks."""
         rows = filter(None, (self._store.file_rows.get(need.key, is_scan=True) for need in needs if need.is_zip))
-        return sum(row.size for row in rows if row.source.at > at and row.source.kind is not SourceKind.MODULE_CACHE)
+        now = time.time()  # A later time comes from a clock that was ahead.
+        recent = (row for row in rows if at < row.source.at <= now)
+        return sum(row.size for row in recent if row.source.kind is not SourceKind.MODULE_CACHE)
 
     def trim(self, needed: int) -> None:
         """Empty the cache if it has far more than the `needed` number of files and their `.info` files."""

@@ -122,7 +122,7 @@ class LocalFiles:
             return set()
         cached = (*self._store.versions(path), *self._module_cache_versions(path))
         versions = {*self._store.policy.versions(path), *(held.version for held in cached)}
-        versions.update(self._store.side_tables.pinned_versions(path))
+        versions.update(file.key.module.version for file in self._store.pinned.files_of_path(path))
         return {version for version in versions if self.refusal(ModuleVersion(path, version))}
 
     def _module_cache_versions(self, path: str) -> list[CachedVersion]:
@@ -139,8 +139,11 @@ class LocalFiles:
 
         `listed_h1` returns a file's hash in the client's go.sum. Without it, any pinned copy counts.
         """
-        held, listed_h1 = self._store.filter_stored(keys), listed_h1 or dict(self._store.pinned.hashes()).get
+        held, listed_h1 = self._store.filter_stored(keys), listed_h1 or self._pinned_h1
         return held | {key for key in keys if key not in held and self._is_outside_store(key, listed_h1(key))}
+
+    def _pinned_h1(self, key: FileKey) -> str | None:
+        return next((file.h1 for file in self._store.pinned.files_for(key.module) if file.key == key), None)
 
     def _is_outside_store(self, key: FileKey, h1: str | None) -> bool:
         if self.refusal(key) is not None:

@@ -169,9 +169,14 @@ class Ingester:
         """Store the result of `admit_pinned`. Takes ownership of a TempFile."""
         result = result_from(verified, content)
         self._record_download(result)
+        pinned, context = self._store.pinned, current_context()
         try:
-            await trio.to_thread.run_sync(self._store.pinned.save, verified, content)
-        except (StoreError, OSError) as error:
+            if context.purpose is FetchPurpose.BACKGROUND or context.uses_reserve:
+                await trio.to_thread.run_sync(pinned.save, verified, content)
+            else:  # A build may be waiting.
+                file = await trio.to_thread.run_sync(pinned.place, verified, content)
+                await self._write_behind.deferred_writes.sync_later(partial(pinned.sync, file))
+        except (StoreError, OSError, VersionRefused) as error:
             self._write_behind.record_unstored(verified.key, str(error))
             if isinstance(content, TempFile):
                 content.discard()

@@ -41,7 +41,6 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.proxy.alarms.raising import Alarms, ChecksumMismatch, UnprovenDeliveries
 from p2pmods.proxy.ingest.public_paths import PublicPaths
-from p2pmods.store.datadir import fs
 from p2pmods.store.trust.evidence import SumdbProof
 from p2pmods.store.trust.file_verification import ExpectedHash
 
@@ -323,7 +322,7 @@ class Prover:
         """Compare a pinned file, which is trusted only because a go.sum lists its hash, with its expected hash.
 
         Returns whether it became verified. A matching file moves into the store, where every client can get it,
-        unless it is expendable. A mismatching file is deleted, and raises an alarm if it has been served.
+        unless it is expendable. A mismatching file is quarantined, and raises an alarm if it has been served.
         """
         assert isinstance(expected.evidence, SumdbProof)
         assert pinned.h1 is not None
@@ -336,7 +335,7 @@ class Prover:
         if self._unproven_deliveries.get(pinned.key):
             mismatch = ChecksumMismatch(pinned.key, expected.h1, pinned.h1, expected.evidence, pinned.source)
             self._alarms.checksum_mismatch(mismatch, pinned.path)
-        fs.remove(pinned.path)
+        self._store.pinned.quarantine(pinned, "does not match the checksum database")
         return False
 
     def _withdraw_mismatch(self, stored: StoredFile, mismatch: ChecksumMismatch) -> None:
@@ -423,12 +422,9 @@ class Prover:
 
     async def _prove_pinned(self, state: _Round) -> None:
         """Look up the files that only a go.sum pins. They are not in the store's queue."""
-        modules, now = await trio.to_thread.run_sync(self._store.pinned.modules), trio.current_time()
-        due = [
-            module
-            for module in modules
-            if self._privacy.may_ask_sumdb(module.path) and self._pinned_due.get(module, now) <= now
-        ]
+        keys = await trio.to_thread.run_sync(self._store.pinned.requested, self._privacy.may_ask_sumdb)
+        modules, now = {key.module for key in keys}, trio.current_time()
+        due = [module for module in modules if self._pinned_due.get(module, now) <= now]
         for start in range(0, len(due), self._limits.batch_size):
             await self._prove_each(due[start : start + self._limits.batch_size], state)
         self._pinned_due = {module: at for module, at in self._pinned_due.items() if at > now}

@@ -119,6 +119,17 @@ def open_regular(path: Path | str, *, follow_links: bool = False) -> tuple[int, 
     return descriptor, status
 
 
+def sync_file(path: Path) -> os.stat_result:
+    """Flush the existing file at `path`, and return its status. Raises OSError."""
+    flags = os.O_RDWR if os.name == "nt" else _READ_FLAGS  # Windows cannot flush a file that is open read-only.
+    descriptor = open_file(path, flags | _NOFOLLOW)
+    try:
+        sync(descriptor)
+        return os.fstat(descriptor)
+    finally:
+        os.close(descriptor)
+
+
 def stream_regular(path: Path | str) -> BinaryIO:
     """Open the regular file at `path` for reading, following links. Raises OSError."""
     return os.fdopen(open_regular(path, follow_links=True)[0], "rb")

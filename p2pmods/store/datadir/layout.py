@@ -113,4 +113,9 @@ def pinned_path(directory: Path, key: FileKey, h1: str) -> Path | None:
     path = directory / f"{digest.hex()}.{key.kind.value}"
     if key.kind is not FileKind.MOD or os.path.lexists(path):
         return path
-    return directory / f"{digest.hex()}-{hashlib.sha256(str(key.module).encode()).hexdigest()[:16]}.mod"
+    return directory / f"{digest.hex()}-{version_digest(key.module)}.mod"
+
+
+def version_digest(module: ModuleVersion) -> str:
+    """Return the part of a pinned go.mod file's name that stands for its version."""
+    return hashlib.sha256(str(module).encode()).hexdigest()[:16]

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import MalformedData
+from p2pmods.base.util.listeners import Listeners
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.sumdb.note import MAX_NOTE
 from p2pmods.store.datadir import fs
@@ -27,6 +28,7 @@ class ManifestFiles:
     def __init__(self, layout: Layout, suffix: str = MANIFEST_SUFFIX) -> None:
         self._layout = layout
         self._suffix = suffix
+        self.on_saved: Listeners[[ModuleVersion]] = Listeners()
 
     def has(self, module: ModuleVersion) -> bool:
         """Return whether `module` has a manifest file, valid or not."""
@@ -42,6 +44,7 @@ class ManifestFiles:
         path = self._path(manifest.manifest.module)
         fs.make_directories(self._layout.data, path.parent)
         fs.write_atomic(path, manifest.note, scratch=self._layout.tmp, is_synced=False)
+        self.on_saved.notify(manifest.manifest.module)
 
     def remove(self, module: ModuleVersion) -> None:
         fs.remove(self._path(module))

@@ -3,6 +3,7 @@
 The `event` field has one of these values, which must not change:
 
 - `entered`: a file was committed to the store.
+- `pinned`: a file was stored under its hash. Later events about such a file have `"pinned": true`.
 - `evidence`: a stored file gained evidence.
 - `refused`, `quarantined` or `evicted`: a file was rejected or left the store.
 - `given`: a private file was uploaded to a teammate.
@@ -59,6 +60,9 @@ class AuditLog:
     def committed(self, stored: StoredFile) -> None:
         self._write(commit_line(self._clock(), stored))
 
+    def pinned(self, file: StoredFile) -> None:
+        self._write(pinned_line(self._clock(), file.key, file.h1, file.source))
+
     def evidence_added(self, stored: StoredFile) -> None:
         """Log that a stored file gained evidence."""
         self._write(_line(self._clock(), "evidence", **_file_fields(stored), evidence=_evidence(stored)))
@@ -97,14 +101,14 @@ class AuditLog:
                     first_upload.setdefault(str(entry.get("to")), float(entry.get("at", 0)))
         return first_upload
 
-    def quarantined(self, key: FileKey, reason: str, kept_as: str | None) -> None:
-        self._write(
-            _line(self._clock(), "quarantined", **_key_fields(key), reason=_truncate(reason), kept_as=kept_as)
-        )
+    def quarantined(self, key: FileKey, reason: str, kept_as: str | None, *, is_pinned: bool = False) -> None:
+        fields = _key_fields(key) | _place_fields(is_pinned)
+        self._write(_line(self._clock(), "quarantined", **fields, reason=_truncate(reason), kept_as=kept_as))
 
-    def evicted(self, stored: StoredFile, reason: str) -> None:
+    def evicted(self, stored: StoredFile, reason: str, *, is_pinned: bool = False) -> None:
         """Log that a file was evicted."""
-        self._write(_line(self._clock(), "evicted", **_file_fields(stored), reason=_truncate(reason)))
+        fields = _file_fields(stored) | _place_fields(is_pinned)
+        self._write(_line(self._clock(), "evicted", **fields, reason=_truncate(reason)))
 
     def marked(self, event: str, module: ModuleVersion, kind: str = "", reason: str = "") -> bool:
         """Log that a mark was set or lifted. Return False if the line could not be written.
@@ -161,6 +165,10 @@ class AuditLog:
 def commit_line(at: float, stored: StoredFile) -> bytes:
     """Return the line that records the commit of `stored`."""
     return _line(at, "entered", **_key_fields(stored.key), **stored.to_json())
+
+
+def pinned_line(at: float, key: FileKey, h1: str | None, source: Source) -> bytes:
+    return _line(at, "pinned", **_key_fields(key), h1=h1, source=source_to_json(source))
 
 
 def refusal_line(at: float, key: FileKey, source: Source, reason: str) -> bytes:
@@ -227,6 +235,10 @@ def _key_fields(key: FileKey) -> dict[str, str]:
 
 def _file_fields(stored: StoredFile) -> dict[str, Any]:
     return {**_key_fields(stored.key), "size": stored.size, "sha256": stored.sha256, "h1": stored.h1}
+
+
+def _place_fields(is_pinned: bool) -> dict[str, bool]:
+    return {"pinned": True} if is_pinned else {}
 
 
 def _truncate(text: str) -> str:

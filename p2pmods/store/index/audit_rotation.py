@@ -1,7 +1,7 @@
 """Compact the audit log when it has grown much larger than the state that it describes.
 
 The new log contains the marks, alarms, retained refusals, uploads of private files, the history of the tokens, and
-the stored files with their evidence. The old log is kept next to it until the next rotation.
+the stored and pinned files. The old log is kept next to it until the next rotation.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from p2pmods.store.index.audit import (
     commit_line,
     entry_line,
     mark_line,
+    pinned_line,
     read_audit,
     refusal_line,
     upload_line,
@@ -39,7 +40,7 @@ def rotate_audit(core: StoreCore, *, min_size: int = MIN_ROTATION_SIZE) -> bool:
     Blocks. If this raises StoreError, the log is unchanged.
     """
     end = core.audit.size()
-    if end <= max(min_size, core.rows.totals()[1] * BYTES_PER_FILE):
+    if end <= min_size or end <= (core.rows.totals()[1] + core.side_tables.count_pinned()) * BYTES_PER_FILE:
         return False
     fresh = core.layout.tmp / "audit.jsonl"
     fs.remove(fresh)
@@ -70,6 +71,9 @@ def _current_state(core: StoreCore) -> Iterator[bytes]:
         yield refusal_line(refusal.source.at, refusal.key, refusal.source, refusal.reason)
     yield from _first_uploads(core)
     yield from _token_history(core)
+    for path in core.side_tables.pinned_paths():
+        rows = core.side_tables.pinned_of_path(path)
+        yield b"".join(pinned_line(source.at, key, h1, source) for key, h1, source in rows)
     after = None
     while page := core.rows.page(after, core.limits.page_size, in_module_cache=False):
         yield b"".join(commit_line(row.source.at, row) for row in page if row.sha256 and not row.synthesized)

@@ -18,6 +18,11 @@ if TYPE_CHECKING:
     from p2pmods.store.limits import StoreLimits
 
 _REFUSALS: Final = "SELECT path, version, kind, source_kind, source_id, at, reason FROM refusals"
+# Unlike SELECT DISTINCT, this skips from one path to the next without reading the rows of each version.
+_PINNED_PATHS: Final = """WITH RECURSIVE paths(name) AS (
+        SELECT MIN(path) FROM pinned
+        UNION ALL SELECT (SELECT MIN(path) FROM pinned WHERE path > name) FROM paths WHERE name IS NOT NULL
+    ) SELECT name FROM paths WHERE name IS NOT NULL"""
 
 
 def put_mark(connection: sqlite3.Connection, mark: Mark) -> None:
@@ -71,6 +76,12 @@ def put_refusal(connection: sqlite3.Connection, refusal: RefusedFile, max_rows: 
     connection.execute("DELETE FROM refusals WHERE id <= ?", ((cursor.lastrowid or 0) - max_rows,))
 
 
+def put_pinned(connection: sqlite3.Connection, key: FileKey, h1: str, source: Source) -> None:
+    """Insert or replace the row of a pinned file. Call this inside a `Database.write` transaction."""
+    values = (key.module.path, key.module.version, key.kind.value, h1, source.id, source.at)
+    connection.execute("INSERT OR REPLACE INTO pinned VALUES (?, ?, ?, ?, ?, ?)", values)
+
+
 def put_alarm(connection: sqlite3.Connection, alarm: Alarm) -> None:
     """Insert or update `alarm`. Call this inside a `Database.write` transaction.
 
@@ -110,20 +121,17 @@ class SideTables:
 
     def add_pinned(self, key: FileKey, h1: str, source: Source) -> None:
         """Record the source of a pinned file."""
-        values = (key.module.path, key.module.version, key.kind.value, h1, source.id, source.at)
 
         def put(connection: sqlite3.Connection) -> None:
             connection.execute(CREATE_PINNED_TABLE)
-            added = connection.execute("INSERT OR REPLACE INTO pinned VALUES (?, ?, ?, ?, ?, ?)", values).lastrowid
-            connection.execute(
-                "DELETE FROM pinned WHERE rowid <= ?", ((added or 0) - self._limits.max_provenance_records,)
-            )
+            put_pinned(connection, key, h1, source)
 
         self._database.write(put)
 
-    def drop_pinned(self, module: ModuleVersion) -> None:
-        """Forget the pinned files of `module`, which must have some."""
-        sql, values = "DELETE FROM pinned WHERE path = ? AND version = ?", (module.path, module.version)
+    def drop_pinned(self, key: FileKey, h1: str) -> None:
+        """Forget a pinned file, which must have a row."""
+        sql = "DELETE FROM pinned WHERE path = ? AND version = ? AND kind = ? AND h1 = ?"
+        values = (key.module.path, key.module.version, key.kind.value, h1)
         self._database.write(lambda connection: connection.execute(sql, values))
 
     def pinned(self, module: ModuleVersion) -> list[tuple[FileKind, str, Source]]:
@@ -135,19 +143,27 @@ class SideTables:
             lambda row: (FileKind(row[0]), row[1], _pinned_source(*row[2:])), sql, (module.path, module.version)
         )
 
-    def pinned_versions(self, path: str) -> list[str]:
-        """Return the versions of the module `path` that have or had pinned files."""
+    def pinned_of_path(self, path: str) -> list[tuple[FileKey, str, Source]]:
+        """Return the key, h1 and source of each pinned file of the module `path`."""
         if not self._database.has_table("pinned"):
             return []
-        sql = "SELECT DISTINCT version FROM pinned WHERE path = ?"
-        return self._database.read_as(lambda row: str(row[0]), sql, (path,))
+        sql = "SELECT path, version, kind, h1, peer, at FROM pinned WHERE path = ?"
+        return self._database.read_as(lambda row: (_key(*row[:3]), row[3], _pinned_source(*row[4:])), sql, (path,))
 
     def all_pinned(self) -> list[tuple[FileKey, str]]:
         """Return the key and h1 of every pinned file."""
+        return [(key, h1) for path in self.pinned_paths() for key, h1, _ in self.pinned_of_path(path)]
+
+    def pinned_paths(self) -> list[str]:
+        """Return the module paths that have pinned files."""
         if not self._database.has_table("pinned"):
             return []
-        sql = "SELECT path, version, kind, h1 FROM pinned"
-        return self._database.read_as(lambda row: (_key(*row[:3]), row[3]), sql)
+        return self._database.read_as(lambda row: str(row[0]), _PINNED_PATHS)
+
+    def count_pinned(self) -> int:
+        if not self._database.has_table("pinned"):
+            return 0
+        return int(self._database.read("SELECT COUNT(*) FROM pinned")[0][0])
 
     def put_alarms(self, alarms: Sequence[Alarm]) -> None:
         def put(connection: sqlite3.Connection) -> None:

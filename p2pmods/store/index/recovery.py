@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any, Final
 from p2pmods.base.errors import P2pmodsError
 from p2pmods.config.policy.marks import Mark, MarkState
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store.datadir.layout import VERSIONS_DIR, Layout, parse_names
+from p2pmods.store.datadir.layout import VERSIONS_DIR, Layout, parse_names, pinned_path
 from p2pmods.store.index.audit import read_audit
 from p2pmods.store.index.files_table import put_row
-from p2pmods.store.index.marks_refusals_alarms import put_alarm, put_mark, put_refusal
+from p2pmods.store.index.marks_refusals_alarms import put_alarm, put_mark, put_pinned, put_refusal
 from p2pmods.store.trust.evidence import Source, SourceKind, evidence_from_json, source_from_json
 from p2pmods.store.types import Alarm, RefusedFile, StoredFile
 
@@ -46,6 +46,9 @@ def rebuild(connection: sqlite3.Connection, layout: Layout, now: float, limits: 
     for key, _ in walk(layout.modules):
         stored = replay.files.get(key) or placeholder_row(layout, key, now)
         put_row(connection, stored)
+    for (key, h1), source in replay.pinned.items():
+        if (path := pinned_path(layout.pinned, key, h1)) is not None and os.path.lexists(path):
+            put_pinned(connection, key, h1, source)
     for mark in replay.marks.values():
         put_mark(connection, mark)
     for alarm in replay.alarms.values():
@@ -100,6 +103,7 @@ class AuditReplay:
     def __init__(self, layout: Layout) -> None:
         self._layout = layout
         self.files: dict[FileKey, StoredFile] = {}
+        self.pinned: dict[tuple[FileKey, str], Source] = {}
         self.marks: dict[tuple[ModuleVersion, MarkState], Mark] = {}
         self.alarms: dict[str, Alarm] = {}
         self.refusals: list[RefusedFile] = []
@@ -123,7 +127,11 @@ class AuditReplay:
                 self.files[key] = StoredFile.from_json(key, entry, self._layout)
             case "evidence" if key in self.files and self.files[key].sha256 == entry["sha256"]:
                 self.files[key] = replace(self.files[key], evidence=tuple(map(evidence_from_json, entry["evidence"])))
-            case "quarantined" | "evicted":
+            case "pinned":
+                self.pinned[key, str(entry["h1"])] = source_from_json(entry["source"])
+            case "evicted" if entry.get("pinned"):
+                self.pinned.pop((key, str(entry["h1"])), None)
+            case "quarantined" | "evicted" if not entry.get("pinned"):
                 self.files.pop(key, None)
             case "refused":
                 self.refusals.append(RefusedFile(key, source_from_json(entry["source"]), str(entry["reason"])))

@@ -131,7 +131,7 @@ async def test_lookups_see_copies_and_pin_nothing(world, cluster):
     store = bob.node.store
     assert not store.manifests.has(LIB)
     assert not store.manifests.has(NEWER_LIB)
-    assert not store.pinned.modules()
+    assert not store.pinned.requested()
 
 
 async def test_lookups_see_only_copies_from_trusted_signers(world, cluster):

@@ -26,7 +26,7 @@ from tests.store.samples import flip_bit, key, put_all
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.store.corruption_checks import ScrubReport
+    from p2pmods.store.scrubber import ScrubReport
 
 LATER = ModuleVersion("example.com/later", "v0.1.0")
 

@@ -95,7 +95,7 @@ class LocalByHash:
 
     async def find_pinned(self, key: FileKey, h1: str) -> FetchResult | None:
         """Return the file pinned with this hash, unless a checksum record contradicts it. Raises StoreError."""
-        if not self._store.pinned.has(key, h1):
+        if not self._store.pinned.has(key, h1) and not self._store.pinned.is_in_doubt(key, h1):
             return None
         expected_hashes = (
             self._prover.cached_hashes(key)

@@ -1,0 +1,116 @@
+"""Periodically read every stored and pinned file, to find damage before a build needs the file."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.base.concurrency.supervision import error_boundary, stop_if_cancelled
+from p2pmods.base.errors import StoreError
+from p2pmods.store.datadir import fs
+from p2pmods.store.index.recovery import walk
+
+if TYPE_CHECKING:
+    from p2pmods.store.core import StoreCore
+    from p2pmods.store.corruption_checks import FileVerifier
+    from p2pmods.store.pinned import PinnedFiles
+    from p2pmods.store.types import StoredFile
+
+# bytes; the rate limit charges at least this per file, because opening one also takes time
+MIN_SCRUB_COST: Final = 64 << 10
+_SCRUB_BATCH_SIZE: Final = 64
+
+
+@dataclass(frozen=True, slots=True)
+class ScrubReport:
+    """The files and bytes read in one scrub, and the number of files that were corrupt or missing."""
+
+    files: int
+    bytes: int
+    damaged: int
+
+
+class Scrubber:
+    """Finds silent disk corruption by periodically reading every file, even if its status has not changed.
+
+    The index records when each file was last read, and the oldest are read first, so even a node that runs an hour a
+    day eventually covers all files.
+    """
+
+    def __init__(self, core: StoreCore, verifier: FileVerifier, pinned: PinnedFiles) -> None:
+        self._pinned = pinned
+        self._core = core
+        self._verifier = verifier
+
+    async def scrub(self) -> ScrubReport:
+        """Run one scrub; see `Store.scrub`. Raises StoreError.
+
+        This first checks the index, and adds the files that have no row because a crash interrupted their commit.
+        """
+        await trio.to_thread.run_sync(self._core.database.check)
+        await trio.to_thread.run_sync(self._add_missing_rows)
+        files = size = damaged = 0
+        # Pinned files go first, because they are the hardest to replace.
+        batch = await trio.to_thread.run_sync(self._pinned.due_for_scrub, *self._recent_period())
+        while batch := batch or await trio.to_thread.run_sync(self._due):
+            for stored in batch:
+                is_intact = await trio.to_thread.run_sync(self._check, stored)
+                files, size, damaged = files + 1, size + stored.size, damaged + (not is_intact)
+                await trio.sleep(max(stored.size, MIN_SCRUB_COST) / self._core.limits.scrub_rate)
+            batch = []
+        return ScrubReport(files, size, damaged)
+
+    def _due(self) -> list[StoredFile]:
+        return self._core.rows.due_for_scrub(_SCRUB_BATCH_SIZE, *self._recent_period())
+
+    def _recent_period(self) -> tuple[float, float]:
+        """Return the Unix times between which a read is recent. A later one shows that the clock was set back."""
+        now, age = self._core.clock(), self._core.limits.scrub_interval
+        return now - age, now + age
+
+    def _check(self, stored: StoredFile) -> bool:
+        """Verify one file from disk. Return False if it is damaged or missing."""
+        _drop_from_page_cache(stored)
+        is_pinned = stored.path.parent == self._core.layout.pinned
+        is_intact, failure = True, None
+        with error_boundary("cache read", file=str(stored.key)):
+            try:
+                if is_pinned:
+                    is_intact = self._pinned.find_damage(stored) is None
+                else:
+                    is_intact = self._verifier.verify(stored.key, force=True) is not None or stored.synthesized
+            except StoreError as error:  # A disk failure affects all files, so stop the scrub.
+                failure = error
+        if failure is not None:
+            raise failure
+        if not is_pinned:
+            self._core.rows.record_read(stored.key, self._core.clock())
+        return is_intact
+
+    def _add_missing_rows(self) -> None:
+        core = self._core
+        for key, _ in walk(core.layout.modules):
+            stop_if_cancelled()
+            if core.rows.get(key) is None and not core.marks.lookup(key):
+                with error_boundary("cache read", file=str(key)), suppress(StoreError):
+                    self._verifier.verify(key)
+        for path in core.rows.paths():
+            stop_if_cancelled()
+            with core.path_lock(path):
+                core.update_file_proxy(path)
+
+
+def _drop_from_page_cache(stored: StoredFile) -> None:
+    """Make the next read come from the disk instead of the kernel's page cache."""
+    if not hasattr(os, "posix_fadvise"):
+        return
+    with suppress(OSError):
+        descriptor, _ = fs.open_regular(stored.path)
+        try:
+            os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+        finally:
+            os.close(descriptor)
