@@ -207,9 +207,11 @@ async def _verify(node: CommandTarget, request: ControlRequest) -> VerifyReport:
 async def _remove(node: CommandTarget, request: ControlRequest) -> RemovalReport:
     """Remove and block module versions. Those that are not cached are reported as `missing` and not blocked."""
     report: RemovalReport = {"removed": [], "missing": []}
+    local_files = node.commands.local_files
     for module in await request.body.modules():
         is_removed = any(mark.state is MarkState.REMOVED for mark in node.commands.store.marks(module))
-        if not is_removed and await trio.to_thread.run_sync(node.commands.local_files.has_version, module):
+        has_files = await trio.to_thread.run_sync(local_files.has_in_data_directory, module)
+        if has_files or (not is_removed and await trio.to_thread.run_sync(local_files.has_version, module)):
             await trio.to_thread.run_sync(node.commands.store.remove, module)
             report["removed"].append(str(module))
         else:

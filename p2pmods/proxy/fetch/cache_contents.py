@@ -16,6 +16,8 @@ from p2pmods.base.errors import StoreError
 from p2pmods.config.policy.marks import VersionRefused
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import is_toolchain
+from p2pmods.store.datadir.layout import Layout
+from p2pmods.store.files.quarantine import quarantined_files
 from p2pmods.store.trust.evidence import SourceKind
 from p2pmods.store.types import StoredFile, Usage
 
@@ -68,6 +70,12 @@ class LocalFiles:
     def has_version(self, module: ModuleVersion) -> bool:
         """Return whether any file of the version has `copies`."""
         return any(copy for kind in FileKind for copy in self.copies(FileKey(module, kind)))
+
+    def has_in_data_directory(self, module: ModuleVersion) -> bool:
+        """Return whether a file of the version is stored, pinned or quarantined, even if it is refused. Blocks."""
+        layout = Layout(self._store.data)
+        is_stored = any(layout.file(FileKey(module, kind)).exists() for kind in FileKind)
+        return is_stored or bool(self._store.pinned.files_for(module) or quarantined_files(layout, module))
 
     def has_usable(self, key: FileKey, h1: str | None = None) -> bool:
         """Return whether the file is not refused and has `copies`, of which one must have the hash `h1` if given."""
