@@ -51,13 +51,15 @@ class _Watch:
     """The `files` that a project was read from, starting at `read_at` in nanoseconds since the epoch.
 
     `state` has the settings that were used, and the result. `checkout` is set until its repositories have been read
-    too. The project is read again at the monotonic time `retry_at` even if nothing changes.
+    too. The project is read again at the monotonic time `retry_at` even if nothing changes, and also if the clock
+    is set back, because it decides which branches are recent.
     """
 
     files: list[Path]
     read_at: int
     state: object
     checkout: Checkout | None
+    created_at: float
     retry_at: float = math.inf
     stamps: dict[Path, tuple[int, ...] | None] = field(default_factory=dict)
 
@@ -70,7 +72,7 @@ class _Watch:
                 self.retry_at = -math.inf
             if self.stamps.setdefault(file, stamp) != stamp:
                 return True
-        return time.monotonic() >= self.retry_at
+        return time.monotonic() >= self.retry_at or time.time() < self.created_at
 
 
 class Follower:
@@ -106,6 +108,7 @@ class Follower:
         """Read the working trees that are new or have changed. Thread-safe. Blocks, but not indefinitely."""
         with self._lock:
             self._projects.locate_exclusions()
+            self._projects.restore_modes()
             projects = {project.directory: project for project in self._projects.all()}
             for directory in self._watches.copy().keys() - projects.keys():  # resting or removed
                 del self._watches[directory]
@@ -134,7 +137,7 @@ class Follower:
         location = None if checkout is None else checkout.location
         needs = tree.needs if tree.exists else None
         updated = self._projects.update(directory, needs, tree.problem, location, tree.go_lines)
-        watch = _Watch(tree.watched, started, (inputs, self._state(updated or project)), checkout)
+        watch = _Watch(tree.watched, started, (inputs, self._state(updated or project)), checkout, time.time())
         if tree.problem or (location is not None and not location.is_known):
             watch.retry_at = time.monotonic() + self._limits.reread_interval
         watch.has_changed()  # This takes the first stamps.

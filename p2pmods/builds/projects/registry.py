@@ -112,6 +112,7 @@ class KnownProject:
     `needs`. `id` is all that teammates learn about its identity.
 
     The needs cover all `modes` in which it was built. If there is a `problem`, they may be incomplete or out of date.
+    The `expired_modes` count again if the clock turns out to have been ahead.
     """
 
     directory: str
@@ -122,6 +123,7 @@ class KnownProject:
     fetched: tuple[Need, ...] = ()
     rest: tuple[Need, ...] = field(default=(), kw_only=True)
     modes: tuple[BuildMode, ...] = field(default=(), kw_only=True)
+    expired_modes: tuple[BuildMode, ...] = field(default=(), kw_only=True)
     go_lines: frozenset[GoLine] = field(default=frozenset(), kw_only=True)  # those that choose its toolchains
     problem: str = field(default="", kw_only=True)
     location: Location = field(default=UNKNOWN, kw_only=True)
@@ -457,11 +459,11 @@ class Projects:
     ) -> None:
         settings = replace(settings, private=without_goproxy(settings.private))
         old, now = self._projects.get(project.directory), self._clock()
-        modes = self._with_mode(project.modes, replace(mode or BuildMode(toolchain=settings.toolchain), at=now))
-        if needs is not None and len(modes) > 1:  # The command knows only its own.
+        project = self._with_mode(project, replace(mode or BuildMode(toolchain=settings.toolchain), at=now))
+        if needs is not None and len(project.modes) > 1:  # The command knows only its own.
             needs = _with_earlier(needs, project)
         problem = UNREAD if old is None and self.is_followed else project.problem
-        new = replace(self._with_needs(project, needs), settings=settings, at=now, modes=modes, problem=problem)
+        new = replace(self._with_needs(project, needs), settings=settings, at=now, problem=problem)
         others = {name: other for name, other in self._projects.items() if other is not old}
         self.missing.discard(new.directory)
         self._loaded = self._within_limit({**others, new.directory: new})
@@ -470,12 +472,28 @@ class Projects:
         elif abs(now - self._saved_at) > _SAVE_INTERVAL:
             self._save()
 
-    def _with_mode(self, modes: Iterable[BuildMode], new: BuildMode) -> tuple[BuildMode, ...]:
-        """Add a mode, and drop the expired ones. Their order does not depend on their use, which saves writes."""
-        others = [mode for mode in modes if mode != new and mode.at > new.at - self._limits.project_ttl]
+    def _with_mode(self, project: KnownProject, new: BuildMode) -> KnownProject:
+        """Add a mode, and set the expired ones aside. Their order does not depend on their use, to save writes."""
+        oldest = new.at - self._limits.project_ttl
+        others = [mode for mode in (*project.modes, *project.expired_modes) if mode != new]
         # Editors and scripts pass a new temporary go.mod each time.
-        others.sort(key=lambda mode: (Path(mode.modfile).is_absolute(), -mode.at))
-        return tuple(sorted([new, *others[: MAX_MODES - 1]]))
+        others.sort(key=lambda mode: (mode.at <= oldest, Path(mode.modfile).is_absolute(), -mode.at))
+        kept = sorted([new, *others[: MAX_MODES - 1]])
+        modes = tuple(mode for mode in kept if mode.at > oldest)
+        return replace(project, modes=modes, expired_modes=tuple(mode for mode in kept if mode not in modes))
+
+    def restore_modes(self) -> None:
+        """Bring back the modes that expired only because the clock was ahead."""
+        oldest = self._clock() - self._limits.project_ttl
+
+        def restore(old: KnownProject) -> KnownProject:
+            expired = tuple(mode for mode in old.expired_modes if mode.at <= oldest)
+            modes = sorted(mode for mode in (*old.modes, *old.expired_modes) if mode not in expired)
+            return replace(old, modes=tuple(modes), expired_modes=expired)
+
+        for project in self.known():
+            if any(mode.at > oldest for mode in project.expired_modes):
+                self._change(project.directory, restore)
 
     def _within_limit(self, projects: dict[str, KnownProject]) -> dict[str, KnownProject]:
         """Drop the projects beyond the limit: first the missing ones, and then the least recently used, which rest.
@@ -550,6 +568,7 @@ def _to_json(saved: _Saved) -> dict[str, Any]:
             "toolchain": project.settings.toolchain,
             **{name: encode_numbers(getattr(project, name), numbers) for name in _NEED_LISTS},
             "modes": [mode.to_json() for mode in project.modes],
+            "expired_modes": [mode.to_json() for mode in project.expired_modes],
             "go_lines": sorted(project.go_lines),
             "problem": project.problem,
             "rest": rests.setdefault(project.rest, len(rests)),
@@ -617,6 +636,7 @@ def _parse(saved: Any) -> _Saved:
             bytes.fromhex(item["id"]).ljust(_ID_SIZE)[:_ID_SIZE],
             rest=rests[item["rest"]] if "rest" in item else (),
             modes=tuple(map(BuildMode.from_json, item.get("modes", ()))) or (plain,),
+            expired_modes=tuple(map(BuildMode.from_json, item.get("expired_modes", ()))),
             go_lines=_parse_go_lines(item.get("go_lines", ())),
             problem=str(item.get("problem", "")),
             location=Location.from_json(item.get("location")),

@@ -43,6 +43,8 @@ if TYPE_CHECKING:
 FILE_NAME: Final = "used.json"
 MAX_FILE_SIZE: Final = 64 << 20  # bytes
 MAX_FILES: Final = 50_000  # in all directories; beyond this, the least recently used ones are forgotten
+# A use is deleted only after commands have run on this many days since it expired, because the clock may be ahead.
+CONFIRMING_DAYS: Final = 7
 MAX_RUNNING_TOOLS: Final = 1000
 TOOL_TIMEOUT: Final = 60.0  # seconds after which a tool that is still running is assumed to have been built
 _DAY: Final = 86400  # seconds; a use is recorded to the day, so that repeating a command changes nothing
@@ -144,11 +146,11 @@ class UsedFiles:
         return {need.name for _, need in await trio.to_thread.run_sync(self._recent)}
 
     def _recent(self) -> list[tuple[Caller, Need]]:
-        days = self._still_valid(self._load())
+        days = self._still_valid(self._load(), self._clock())
         return sorted(days, key=lambda use: -days[use])
 
-    def _still_valid(self, days: Mapping[tuple[Caller, Need], int]) -> dict[tuple[Caller, Need], int]:
-        oldest = _day(self._clock() - self._limits.project_ttl)
+    def _still_valid(self, days: Mapping[tuple[Caller, Need], int], at: float) -> dict[tuple[Caller, Need], int]:
+        oldest = _day(at - self._limits.project_ttl)
         exclusions = self._projects.locate_exclusions()
         callers = {caller for caller, _ in days}
         allowed = {caller for caller in callers if not exclusions.may_cover(caller.location)}
@@ -206,7 +208,9 @@ class UsedFiles:
                     new |= {(caller, need): day for need in _graph_of_project(cache, project)}
         days = self._load()
         new = {use: day for use, day in new.items() if day > days.get(use, -1) and len(use[1].name) < MAX_NAME}
-        if (valid := self._still_valid({**days, **new})) != days:
+        merged = {**days, **new}
+        latest_days = sorted({today, *(day for day in merged.values() if day < today)})[-CONFIRMING_DAYS:]
+        if (valid := self._still_valid(merged, latest_days[0] * _DAY)) != days:
             self._save(valid)
 
     def _is_first_walk(self, graph: object, day: int) -> bool:

@@ -70,7 +70,8 @@ def read_catalogs(data: Path, swarm: Swarm) -> Catalogs:
     """Return the saved catalogs of a team, or none if the file is missing, damaged or another team's. Blocks."""
 
     def parse(saved: Any) -> Catalogs | None:
-        secrets_so_far = (swarm, *(former.swarm for former in read_roster(data, swarm).former))
+        roster = read_roster(data, swarm)
+        secrets_so_far = (swarm, *(former.swarm for former in (*roster.expired_former, *roster.former)))
         if saved["tag"] not in (known.discovery_tag for known in secrets_so_far):
             return None
         needs, catalogs = list(map(parse_need, saved["needs"])), _empty(swarm)

@@ -66,7 +66,8 @@ class ToolchainNeeds:
     def of(self, sets: Iterable[ProjectSet]) -> dict[ProjectSet, set[Need] | None]:
         """Return the zips for each project, or None if they are unknown. Blocks."""
         modes = [mode for project in self._projects.all() for mode in project.modes]
-        modes.sort(key=lambda mode: -mode.at)
+        now = self._clock()
+        modes.sort(key=lambda mode: (mode.at > now, -mode.at))  # The clock may have been ahead for some.
         settings = self._find_settings(modes)
         local_go = cache(lambda: self._find_go(modes))
 

@@ -60,7 +60,8 @@ class StoreAdvertiser:
         self._dirty: dict[FileKey, object] = {}
         self._woken = trio.Event()
         self._needs_full_scan = True
-        self._recent_cutoff = time.time() - (limits).max_backlog_age
+        self._started_at = time.time()
+        self._max_backlog_age = limits.max_backlog_age
         self._on_fetched = on_fetched
         self._expected_from_home: BoundedDict[FileKey, None] = BoundedDict(MAX_EXPECTED_FILES)
 
@@ -161,7 +162,8 @@ class StoreAdvertiser:
             self._advertiser.advertise(holding)
             is_new = stored.key in self._expected_from_home or stored.source.kind in _UPSTREAM_KINDS
             self._expected_from_home.pop(stored.key, None)
-            is_recent = is_new and stored.source.at >= self._recent_cutoff
+            started_at = min(self._started_at, time.time())  # The clock may have been set back.
+            is_recent = is_new and stored.source.at >= started_at - self._max_backlog_age
             if is_recent and not self._is_for_guests(stored.key):
                 self._on_fetched(stored.key)
 

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from itertools import dropwhile
 from typing import TYPE_CHECKING, Any, Final
 
 import structlog
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 MAX_FILE_SIZE: Final = 1 << 20  # bytes
-MEMBER_TTL: Final = 90 * 86400  # seconds after which a member that has not been seen is forgotten
+MEMBER_TTL: Final = 90 * 86400  # seconds after which a member that has not been seen expires
 FORMER_SECRET_TTL: Final = 30 * 86400  # seconds after a rotation during which members can catch up
 LAST_SEEN_SAVE_INTERVAL: Final = 86400  # seconds; a running node saves no more often just to update `last_seen`
 
@@ -70,6 +71,7 @@ class Roster:
     """The roster of the team `swarm`. `former` is ordered from oldest to newest.
 
     `left` has the nodes that have left since the last rotation, each with the time when it told this node, or 0.
+    `expired_members` and `expired_former` count for nothing, unless the clock turns out to have been ahead.
     """
 
     swarm: Swarm
@@ -77,16 +79,19 @@ class Roster:
     former: list[FormerSecret] = field(default_factory=list)
     is_saved: bool = True
     left: dict[str, float] = field(default_factory=dict)
+    expired_members: dict[str, Member] = field(default_factory=dict)
+    expired_former: list[FormerSecret] = field(default_factory=list)
 
     def leave(self, node: str, at: float) -> None:
         """Record that `node` has left the team."""
         self.members.pop(node, None)
+        self.expired_members.pop(node, None)
         self.left = dict([*self.left.items(), (node, at)][-MAX_ROSTER:])
         self.is_saved = False
 
     def seen(self, node: str, name: str, endpoints: Sequence[Endpoint], *, now: float) -> None:
         """Record that `node` has the current secret. An empty name or list of endpoints keeps the known one."""
-        old = self.members.get(node, Member(0.0))
+        old = self.members.get(node) or self.expired_members.pop(node, Member(0.0))
         self.left.pop(node, None)
         new = Member(old.last_seen, name or old.name, tuple(endpoints[:MAX_ADDRESSES]) or old.endpoints)
         if new != old or now // LAST_SEEN_SAVE_INTERVAL != old.last_seen // LAST_SEEN_SAVE_INTERVAL:
@@ -102,7 +107,8 @@ class Roster:
             if entry.node_id in self.left:
                 continue
             name, last_seen = entry.name.decode(errors="ignore"), now - entry.absence
-            known = self.members.get(entry.node_id, Member(last_seen, is_behind=True))
+            unknown = Member(last_seen, is_behind=True)
+            known = self.members.get(entry.node_id) or self.expired_members.pop(entry.node_id, unknown)
             self.members[entry.node_id] = replace(
                 known,
                 last_seen=max(known.last_seen, last_seen),
@@ -117,7 +123,9 @@ class Roster:
             self.former.append(FormerSecret(self.swarm, now))
             self.swarm = Swarm(self.swarm.name, secret)
         del self.former[:-MAX_FORMER_SECRETS]
-        self.members = {node: replace(known, is_behind=True) for node, known in self.members.items() if node in keep}
+        everyone = self.expired_members | self.members
+        self.members = {node: replace(known, is_behind=True) for node, known in everyone.items() if node in keep}
+        self.expired_members = {}
         self.left, self.is_saved = {}, False
 
     def successors(self, former: Swarm) -> tuple[bytes, ...]:
@@ -141,17 +149,25 @@ class Roster:
         return tuple(RosterEntry(node, b"", MAX_ABSENCE) for node in self.left)[: MAX_ROSTER - len(self.members)]
 
     def expire(self, *, now: float) -> None:
-        """Forget the members and former secrets that are too old."""
-        members = {node: member for node, member in self.members.items() if now - member.last_seen < MEMBER_TTL}
-        former = list(self.former)
-        while former and now - former[0].replaced_at >= FORMER_SECRET_TTL:
-            del former[0]
+        """Set aside the members and former secrets that are too old, and bring back those that no longer are."""
+        everyone = self.expired_members | self.members
+        members = {node: member for node, member in everyone.items() if now - member.last_seen < MEMBER_TTL}
+        secrets = [*self.expired_former, *self.former][-MAX_FORMER_SECRETS:]
+        former = list(dropwhile(lambda entry: now - entry.replaced_at >= FORMER_SECRET_TTL, secrets))
+        self.expired_members = {node: member for node, member in everyone.items() if node not in members}
+        self.expired_former = secrets[: len(secrets) - len(former)]
         if (members, former) != (self.members, self.former):
             self.members, self.former, self.is_saved = members, former, False
 
     def _trim(self) -> None:
-        if len(self.members) > MAX_ROSTER:
-            self.members = dict(sorted(self.members.items(), key=lambda item: -item[1].last_seen)[:MAX_ROSTER])
+        self.members = _most_recent(self.members, MAX_ROSTER)
+        self.expired_members = _most_recent(self.expired_members, MAX_ROSTER - len(self.members))
+
+
+def _most_recent(members: dict[str, Member], count: int) -> dict[str, Member]:
+    if len(members) <= count:
+        return members
+    return dict(sorted(members.items(), key=lambda item: -item[1].last_seen)[:count])
 
 
 def roster_path(data: Path, name: str) -> Path:
@@ -180,18 +196,28 @@ def read_roster(data: Path, swarm: Swarm) -> Roster:
     def parse(saved: Any) -> Roster | None:
         if saved["tag"] != swarm.discovery_tag:
             return None
-        former = [
-            FormerSecret(Swarm(swarm.name, bytes.fromhex(entry["secret"])), int(entry["replaced_at"]))
-            for entry in saved["former"][-MAX_FORMER_SECRETS:]
-        ]
-        left = {RosterEntry(node, b"", 0).node_id: 0.0 for node in saved.get("left", [])[:MAX_ROSTER]}
-        return Roster(swarm, dict(map(_parse_member, saved["members"][:MAX_ROSTER])), former, left=left)
+        members = dict(map(_parse_member, saved["members"][:MAX_ROSTER]))
+        return Roster(
+            swarm,
+            members,
+            _parse_former(swarm.name, saved["former"]),
+            left={RosterEntry(node, b"", 0).node_id: 0.0 for node in saved.get("left", [])[:MAX_ROSTER]},
+            expired_members=dict(map(_parse_member, saved.get("expired_members", [])[: MAX_ROSTER - len(members)])),
+            expired_former=_parse_former(swarm.name, saved.get("expired_former", [])),
+        )
 
     try:
         return read_json(roster_path(data, swarm.name), MAX_FILE_SIZE, parse) or Roster(swarm)
     except BrokenFile as error:
         log.warning("failed to read the team's roster; ignoring it", reason=str(error))
         return Roster(swarm)
+
+
+def _parse_former(name: str, saved: Any) -> list[FormerSecret]:
+    return [
+        FormerSecret(Swarm(name, bytes.fromhex(entry["secret"])), int(entry["replaced_at"]))
+        for entry in saved[-MAX_FORMER_SECRETS:]
+    ]
 
 
 def _parse_member(saved: Any) -> tuple[str, Member]:
@@ -207,7 +233,24 @@ def _parse_member(saved: Any) -> tuple[str, Member]:
 def write_roster(data: Path, roster: Roster) -> None:
     """Save `roster`. Only log a failure, because without the file, offline members merely need a new invite."""
     path = roster_path(data, roster.swarm.name)
-    members = [
+    table = {
+        "tag": roster.swarm.discovery_tag,
+        "members": _encode_members(roster.members),
+        "former": _encode_former(roster.former),
+        "left": list(roster.left),
+        "expired_members": _encode_members(roster.expired_members),
+        "expired_former": _encode_former(roster.expired_former),
+    }
+    roster.is_saved = True
+    try:
+        make_directories(data, path.parent)
+        write_private_json(path, table)
+    except OSError as error:
+        log.warning("failed to save the team's roster", file=str(path), reason=error.strerror or str(error))
+
+
+def _encode_members(members: dict[str, Member]) -> list[dict[str, Any]]:
+    return [
         {
             "node_id": node,
             "name": member.name,
@@ -215,13 +258,9 @@ def write_roster(data: Path, roster: Roster) -> None:
             "addresses": [[endpoint.host, endpoint.port] for endpoint in member.endpoints],
             "is_behind": member.is_behind,
         }
-        for node, member in roster.members.items()
+        for node, member in members.items()
     ]
-    former = [{"secret": entry.swarm.secret.hex(), "replaced_at": int(entry.replaced_at)} for entry in roster.former]
-    roster.is_saved = True
-    try:
-        make_directories(data, path.parent)
-        table = {"tag": roster.swarm.discovery_tag, "members": members, "former": former, "left": list(roster.left)}
-        write_private_json(path, table)
-    except OSError as error:
-        log.warning("failed to save the team's roster", file=str(path), reason=error.strerror or str(error))
+
+
+def _encode_former(former: Iterable[FormerSecret]) -> list[dict[str, Any]]:
+    return [{"secret": entry.swarm.secret.hex(), "replaced_at": int(entry.replaced_at)} for entry in former]

@@ -463,7 +463,8 @@ def _setting(swarm: Swarm) -> SwarmSetting:
 
 def _record(roster: Roster, mesh: Mesh, node: str, host: str | None) -> None:
     """Record that `node` is in `mesh`, with a link from the IP address `host` unless that is None."""
-    if (left_at := roster.left.get(node)) is not None and (host is None or time.time() < left_at + LEAVE_DURATION):
+    left_at = roster.left.get(node)
+    if left_at is not None and (host is None or abs(time.time() - left_at) < LEAVE_DURATION):
         return
     if not mesh.policy.access.is_member(node):
         return

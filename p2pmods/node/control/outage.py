@@ -29,7 +29,7 @@ _CERTIFICATE_CODES: Final = (Code.CERTIFICATE_DATES, Code.CERTIFICATE_UNTRUSTED)
 
 
 def recent_failures(report: StatusReport) -> list[FailureReport]:
-    return [entry for entry in report["failures"] if time.time() - entry["at"] < RECENT_FAILURE_AGE]
+    return [entry for entry in report["failures"] if abs(time.time() - entry["at"]) < RECENT_FAILURE_AGE]
 
 
 def failed_downloads(report: StatusReport) -> list[FailureReport]:
@@ -38,7 +38,7 @@ def failed_downloads(report: StatusReport) -> list[FailureReport]:
 
 
 def recent_old_answers(report: StatusReport) -> list[OldAnswerReport]:
-    return [entry for entry in report.get("old_answers", []) if time.time() - entry["at"] < OLD_ANSWER_AGE]
+    return [entry for entry in report.get("old_answers", []) if abs(time.time() - entry["at"]) < OLD_ANSWER_AGE]
 
 
 def old_answer_text(answer: OldAnswerReport) -> str:

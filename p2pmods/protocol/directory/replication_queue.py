@@ -97,7 +97,8 @@ class CopyQueue:
     def failed(self, copy: QueuedVersion, *, now: float, unix_time: float) -> None:
         """Schedule a retry of a copy that no peer provided, or drop it if it has been queued for too long."""
         entry = self._entries[copy.module]
-        if unix_time - entry.queued_at > self._limits.queue_ttl:
+        has_failed_often = entry.retry_delay >= self._limits.max_retry_delay  # The clock alone may be wrong.
+        if has_failed_often and unix_time - entry.queued_at > self._limits.queue_ttl:
             self.done(QueuedVersion(copy.module, with_zip=True), now=now)
             return
         self._push(copy.module, now + entry.retry_delay)

@@ -181,3 +181,14 @@ def test_local_mark_is_never_forgotten_to_make_room_for_removals(tmp_path):
         projects.remove(home.path(name))
     projects.add(home.path("local"), PLAIN, NEEDS, is_local=False)
     assert [project.is_local for project in home.restart().all()] == [True]
+
+
+def test_resting_projects_obey_exclusions_and_give_way_to_active_ones(machine):
+    projects = machine.restart(max_projects=4)
+    for name in ("oldest", "secret/tool", "removed", "other"):
+        projects.use(machine.path(name), PLAIN, NEEDS)
+    machine.now += 40 * DAY
+    projects.add(machine.path("secret"), PLAIN, NEEDS, is_local=True)
+    assert projects.remove(machine.path("removed"))
+    resting = {project.directory: project.is_local for project in machine.restart().resting()}
+    assert resting == {machine.path("secret/tool"): True, machine.path("other"): False}

@@ -128,3 +128,14 @@ def test_bots_displace_no_release_and_no_branch_of_a_person(seed):
     chosen = worth_keeping(everything, now=NOW)
     assert set(wanted) <= set(chosen) - set(unwanted) == set(chosen)
     assert len(chosen) <= 3 + 2 * refs.MAX_TAGS + refs.MAX_BRANCHES
+
+
+async def test_branches_count_again_once_the_clock_is_back(desk, monkeypatch):
+    monkeypatch.setattr("p2pmods.builds.projects.follower._TIME_RESOLUTION", 0)
+    desk.start(module(1))
+    git(desk.remote, "checkout", "-q", "-b", "feature")
+    desk.push_and_fetch(module(2))
+    with monkeypatch.context() as patch:
+        patch.setattr("time.time", lambda: 2 * NOW)
+        assert await desk.versions("rest") == [1]
+    assert await desk.versions("rest") == [1, 2]

@@ -128,3 +128,16 @@ async def test_files_of_one_directory_share_their_caller(tmp_path):
     for number in range(3):
         await laptop.serve(number, "a")
     assert len({id(caller) for caller, _ in laptop.used.recent()}) == 1
+
+
+async def test_uses_outlast_a_clock_jump_but_not_a_week_of_work_after_they_expire(tmp_path):
+    laptop = Laptop(tmp_path)
+    await laptop.serve(0, "shop")
+    start = laptop.now
+    for day in range(1, 8):
+        laptop.now = start + (100 + day) * DAY
+        await laptop.serve(day, "shop")
+        assert 0 not in laptop.announced()
+        laptop.now = start
+        laptop.restart()
+        assert (0 in laptop.announced()) == (day < 7)

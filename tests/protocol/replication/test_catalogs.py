@@ -159,3 +159,13 @@ def test_holders_of_a_version_are_the_members_that_announce_or_keep_it(numbers, 
     known.announce(BOB, "tag", "", {}, [second], now=NOW)
     has_it = {node_id(ANN): wanted in numbers[0] | numbers[1], node_id(BOB): wanted in numbers[1]}
     assert known.holders(ModuleVersion("example.org/m", f"v1.{wanted}.0")) == list(filter(has_it.get, has_it))
+
+
+@pytest.mark.parametrize(("limit", "value"), [("TEAM_QUOTA", (1, 1)), ("MAX_MEMBERS", 1)])
+def test_expired_catalogs_make_room_for_current_ones(monkeypatch, limit, value):
+    monkeypatch.setattr(catalogs, limit, value)
+    known, later = table(), NOW + CATALOG_TTL
+    known.add(signed(ANN, project(1)), [project(1)], now=NOW)
+    known.expire(now=later)
+    known.add(signed(BOB, project(2), now=later), [project(2)], now=later)
+    assert (list(known.members), known.expired, known.expired_sets) == ([node_id(BOB)], {}, {})
