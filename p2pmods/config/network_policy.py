@@ -33,6 +33,7 @@ class Purpose(Enum):
     PREFETCH = auto()  # downloading modules that a running command will probably request
     PREFETCH_COMPILED = auto()  # the same for compiled packages, which are not written to the store
     COPY = auto()  # replicating this machine's projects and those of peers
+    PROBE = auto()  # checking that the upstream still serves their zips
 
 
 class _Rule(Enum):
@@ -55,6 +56,7 @@ _RULES: Final = {
     Purpose.PREFETCH:          (_ALLOW, _DENY,   _ALLOW,      _DENY),
     Purpose.PREFETCH_COMPILED: (_ALLOW, _DENY,   _ALLOW,      _ALLOW),
     Purpose.COPY:              (_DENY,  _DENY,   _OPT_IN,     _DENY),
+    Purpose.PROBE:             (_DENY,  _DENY,   _OPT_IN,     _ALLOW),
 }
 # fmt: on
 

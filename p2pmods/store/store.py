@@ -41,6 +41,7 @@ from p2pmods.store.free_space import low_space_message, using_reserved_space
 from p2pmods.store.index.audit_rotation import rotate_audit
 from p2pmods.store.index.bucket_queue import BucketQueue
 from p2pmods.store.index.upstream_verdicts import Verdicts
+from p2pmods.store.index.zip_checks import ZipChecks
 from p2pmods.store.module_cache import ModuleCache, ModuleCacheScanner
 from p2pmods.store.pinned import PinnedFiles
 from p2pmods.store.savings import Savings
@@ -89,12 +90,13 @@ class Store:
         self._generation_rules = self.rules  # the rules that `generation` has accounted for
         self.verdicts = Verdicts(core.database, core.clock, core.limits)
         self.vanished = VanishedZips(core.layout)
+        self.zip_checks = ZipChecks(core, self.vanished)
         self.bucket_queue = BucketQueue(core.database, includes_unproven=uploads_private)
         self.file_rows = core.rows  # for queries; files are added and removed through this class
         self.side_tables = core.side_tables  # likewise for queries
         self.upstream_lists = core.upstream_lists
         self.audit = core.audit  # for events that do not change the store
-        self.traffic = TrafficRecorder(core, self.verdicts)
+        self.traffic = TrafficRecorder(core, self.verdicts, self.zip_checks)
         self._lock = lock
         self.limits = core.limits
         self._verifier = FileVerifier(core)

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.store.core import StoreCore
     from p2pmods.store.index.upstream_verdicts import Verdicts
+    from p2pmods.store.index.zip_checks import ZipChecks
     from p2pmods.store.trust.evidence import SourceKind
 
 UPLOAD_COUNTER: Final = "given"
@@ -20,9 +21,10 @@ UPLOAD_COUNTER: Final = "given"
 class TrafficRecorder:
     """Keeps its records in memory until a flush, so that a cache hit does not wait for the disk."""
 
-    def __init__(self, core: StoreCore, verdicts: Verdicts) -> None:
+    def __init__(self, core: StoreCore, verdicts: Verdicts, zip_checks: ZipChecks) -> None:
         self._core = core
         self._verdicts = verdicts
+        self._zip_checks = zip_checks
         self.requested: dict[FileKey, float] = {}  # request times that are not in the index yet
         self._flushed_at = core.clock()
 
@@ -54,6 +56,7 @@ class TrafficRecorder:
         self._core.unused_files.flush()
         self._core.counters.flush()
         self._verdicts.flush()
+        self._zip_checks.flush()
         requested = dict(itertools.islice(self.requested.copy().items(), self._core.limits.flush_batch_size))
         if requested:
             self._core.rows.touch(requested)

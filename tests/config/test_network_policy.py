@@ -24,7 +24,7 @@ def promised(*, has_limit, is_paused, is_metered, charge, is_full):
     if charge in range(50) and not has_limit:
         allowed.discard(Purpose.UPLOAD)
     if Purpose.UPLOAD not in allowed:  # Background downloads stop together with uploads.
-        allowed -= {Purpose.COPY, Purpose.FETCH_FOR_PEER}
+        allowed -= {Purpose.COPY, Purpose.PROBE, Purpose.FETCH_FOR_PEER}
     if is_full:
         allowed -= {Purpose.COPY, Purpose.PREFETCH, Purpose.FETCH_FOR_GUEST}
     return allowed

@@ -69,7 +69,7 @@ class DeltaLimits:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PolicyLimits:
-    """How long a zip waits for the upstream's verdict, and how many withdrawal reports from peers cause a probe."""
+    """How long a zip waits for the upstream's verdict, and how often the node probes without a build."""
 
     verdict_wait: float = 2.0  # The time from the start of a probe until the zip is served without a verdict.
     # The timeout of the probe itself. It is longer than the wait, so that a late refusal still takes effect.
@@ -84,3 +84,9 @@ class PolicyLimits:
     report_rate_per_peer: tuple[float, float] = (1 / 10, 20)
     # The rate limit for withdrawal reports from all peers together: reports per second, and burst size.
     report_rate: tuple[float, float] = (1.0, 200)
+
+    # These apply to the probes that no build waits for; see `vanished_check.py`.
+    schedule_poll_interval: float = 10.0  # The time between two readings of the wall clock.
+    scheduled_probe_interval: float = 0.2  # The pause before each probe.
+    confirmation_delay: float = 15.0  # How long a zip must be missing before it can count as vanished.
+    confirmation_timeout: float = 90.0  # Includes the control requests. A mirror may try the origin for a minute.

@@ -608,7 +608,7 @@ class Search:
             if isinstance(error, PolicyRefusal) and not (is_guess or is_for_guest()):
                 await sources.block_check.record_refusal(key, error)
             return error
-        sources.block_check.record_download(key)
+        sources.block_check.record_download(key, result.source)
         return result
 
     async def _accept_zip(

@@ -57,6 +57,7 @@ class _Probe:
     answered: trio.Event = field(default_factory=trio.Event)
     done: trio.Event = field(default_factory=trio.Event)
     refusal: PolicyRefusal | None = None
+    has_verdict: bool = False
 
 
 class UpstreamBlockCheck:
@@ -140,9 +141,17 @@ class UpstreamBlockCheck:
         if self.needs_probe(FileKey(module, FileKind.ZIP)):
             self._probe(module)
 
-    def record_download(self, key: FileKey) -> None:
-        """Record that the upstream has just sent this file."""
+    async def probe_now(self, module: ModuleVersion) -> bool:
+        """Probe a zip that no client is waiting for, and return whether the upstream gave a verdict."""
+        probe = _Probe(trio.current_time())
+        await self._run(module, probe)
+        return probe.has_verdict
+
+    def record_download(self, key: FileKey, source: SourceKind) -> None:
+        """Record that a proxy or version control has just sent this file."""
         if key.kind is FileKind.ZIP:
+            if source is SourceKind.UPSTREAM:
+                self._store.zip_checks.record_served(key.module, self._upstream.id)
             self._store.verdicts.record(key.module, self._upstream.id)
             if (probe := self._probes.get(key.module)) is not None and probe.done.is_set():
                 self._forget(key.module, probe)
@@ -207,7 +216,9 @@ class UpstreamBlockCheck:
             with fail_fast(), trio.move_on_after(self._limits.probe_timeout):
                 try:
                     result = await self._upstream.probe_zip(
-                        key, corporate_only=not self._privacy.counts_as_public(module.path)
+                        key,
+                        corporate_only=not self._privacy.counts_as_public(module.path),
+                        reads_body=str(key) in self._store.vanished.names(),
                     )
                 except PolicyRefusal as error:
                     probe.refusal = error
@@ -218,13 +229,21 @@ class UpstreamBlockCheck:
             elif result is Availability.UNKNOWN:
                 return
             else:
-                self._store.verdicts.record(module, self._upstream.id)
+                self._record_answer(module, result)
                 await self._withdrawals.reinstate(marks, is_served=result is Availability.SERVED)
+            probe.has_verdict = True
             self._timeouts = 0
             self._forget(module, probe)
         finally:
             probe.answered.set()
             probe.done.set()
+
+    def _record_answer(self, module: ModuleVersion, result: Availability) -> None:
+        self._store.verdicts.record(module, self._upstream.id)
+        if result is Availability.SERVED:
+            self._store.zip_checks.record_served(module, self._upstream.id)
+        elif self._privacy.counts_as_public(module.path):
+            self._store.zip_checks.record_missing(module)
 
     def _forget(self, module: ModuleVersion, probe: _Probe) -> None:
         if self._probes.get(module) is probe:

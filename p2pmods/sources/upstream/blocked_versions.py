@@ -1,4 +1,4 @@
-"""Find out whether the upstream blocks a module version on purpose.
+"""Find out whether the upstream blocks a module version on purpose, or no longer has it.
 
 The public mirror refuses known malware with a 403 whose body says so. Corporate proxies enforce a block list with 403
 or 451. A blocked version must not be downloaded from peers either. But the same statuses also occur for reasons that
@@ -10,12 +10,15 @@ have nothing to do with the version, and then the node may still use its peers:
 - A firewall refuses the Range header of a probe. A request without it detects this.
 
 Athens blocks a version with a 404. That cannot be distinguished from a deleted tag, so it is not a refusal.
+A broken proxy may answer 404 to everything, so a 404 too needs a control request before a version counts as gone.
 """
 
 from __future__ import annotations
 
+import itertools
 import math
 import os
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
@@ -51,6 +54,9 @@ _RANGE_STATUSES: Final = (*_POLICY_STATUSES, 400, 405, 416, 501)  # may be about
 _DENIAL_STATUSES: Final = (401, 403, 407, 451)
 # Like ZIP_CONTROL_PATH, this reveals nothing about the user, and no block list contains it.
 _SUMDB_CONTROL_PATH: Final = f"sumdb/{PUBLIC_NAME}/supported"
+_TREE_HEAD_START: Final = b"go.sum database tree\n"
+_TEMPORARY_REASONS: Final = ("timed out", "temporarily unavailable")  # A mirror reports its own failures with a 404.
+MAX_CONTROL_ZIPS: Final = 3  # If this many other modules are missing too, the proxy is at fault.
 
 
 class Availability(Enum):
@@ -59,6 +65,18 @@ class Availability(Enum):
     SERVED = auto()  # a proxy serves the zip
     ABSENT = auto()  # no proxy has it, so `go` would turn to version control or fail
     UNKNOWN = auto()  # the probe was skipped, or ended in a timeout, a server error or a failed login
+
+
+@dataclass(frozen=True, slots=True)
+class Controls:
+    """What a working proxy should serve: the URL paths of other public `zips`, and the checksum database `sumdb`.
+
+    `origin` is the source of the missing zip. If that is a proxy in the list, no other can pass the control for it.
+    """
+
+    zips: tuple[str, ...]
+    sumdb: str
+    origin: str
 
 
 @dataclass(slots=True)
@@ -98,6 +116,8 @@ class PolicyClient:
         for step in self._steps:
             if step.kind == "direct":
                 return Availability.ABSENT if refusal else result
+            if step.kind == "off" and step is not self._steps[0]:
+                return result
             if step.url is None or (corporate_only and not await self._is_corporate(step.url, client_env)):
                 return Availability.UNKNOWN
             try:
@@ -117,6 +137,54 @@ class PolicyClient:
         if refusal is not None:
             raise refusal
         return result
+
+    async def confirm_absent(self, path: str, controls: Controls) -> Availability:
+        """Probe for a public zip, and return ABSENT only if every proxy lacks it and one passes a control request."""
+        statuses: dict[ProxyStep, int | None] = {}
+        for step in itertools.takewhile(lambda step: step.url, self._steps):
+            try:
+                await self._probe_proxy(str(step.url), path, None, reads_body=True)
+            except UpstreamFailed as error:
+                if not isinstance(error, NotFound) or any(text in error.reason for text in _TEMPORARY_REASONS):
+                    return Availability.UNKNOWN
+                statuses[step] = error.attempts[-1].status
+            else:
+                return Availability.SERVED
+        origins = [step for step in statuses if step.redacted == controls.origin]
+        for step in origins or statuses:
+            with suppress(UpstreamFailed):
+                if await self._passes_control(str(step.url), path, statuses[step], controls):
+                    return Availability.ABSENT
+        return Availability.UNKNOWN
+
+    async def _passes_control(self, base: str, path: str, status: int | None, controls: Controls) -> bool:
+        """Return whether a proxy works, although it has answered `status` for the zip `path`. Raises UpstreamFailed.
+
+        Another zip is the best evidence. Weaker evidence is accepted only if the node has too few zips to compare.
+        """
+        for other in controls.zips:
+            with suppress(UpstreamFailed):
+                await self._probe_proxy(base, other, None, reads_body=True)
+                return True
+        if len(controls.zips) >= MAX_CONTROL_ZIPS or base.startswith("file:"):
+            return False
+        if status == 410:
+            unknown = await self._control_request(base, ZIP_CONTROL_PATH, None)
+            if unknown is not None and unknown.attempts[-1].status == 404:
+                return True
+        if b"module" in await self._read(base, f"{path.removesuffix('.zip')}.mod", ResourceKind.MOD):
+            return True
+        if controls.zips:
+            return False
+        tree_head = await self._read(base, f"sumdb/{controls.sumdb}/latest", ResourceKind.SUMDB)
+        return tree_head.startswith(_TREE_HEAD_START)
+
+    async def _read(self, base: str, path: str, kind: ResourceKind) -> bytes:
+        """Return a small file, or nothing if the proxy lacks it. Raises UpstreamFailed."""
+        sink = BytesSink()
+        with suppress(NotFound):
+            await self._client.fetch(base, path, kind, sink, has_fallback=True)
+        return sink.getvalue()
 
     async def classify_refusal(
         self, error: UpstreamFailed, base: str, client_env: ClientEnvironment | None

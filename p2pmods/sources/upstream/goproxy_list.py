@@ -35,7 +35,7 @@ from p2pmods.base.errors import NotFound, Refused, SourceError
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.values import is_loopback_host
 from p2pmods.go.gomod.module import FileKey, FileKind, escape_path, escape_version, unescape_path
-from p2pmods.sources.upstream.blocked_versions import Availability, PolicyClient
+from p2pmods.sources.upstream.blocked_versions import Availability, Controls, PolicyClient
 from p2pmods.sources.upstream.errors import (
     Abandoned,
     MalwareRefusal,
@@ -254,6 +254,13 @@ class Upstream:
             reads_body=reads_body,
             on_error=partial(self._record_error, route, path),
         )
+
+    async def confirm_absent(self, key: FileKey, controls: Controls) -> Availability:
+        """Check whether the proxies really lack a public zip; see `PolicyClient.confirm_absent`."""
+        route = self._privacy.route(key.module.path)
+        if self.is_forced_offline or not route.uses_proxies:
+            return Availability.UNKNOWN
+        return await self._clients_for(route.upstream).policy.confirm_absent(key.url_path, controls)
 
     async def fetch_list(self, path: str) -> tuple[bytes, Source]:
         """Return the body of `@v/list` and its source. Raises UpstreamFailed or InvalidPath."""

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 
 from p2pmods.base.system.state_files import BrokenFile, read_json
+from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.store.datadir import fs
 
 if TYPE_CHECKING:
@@ -32,6 +33,7 @@ class VanishedZips:
         self._layout = layout
         self._path = layout.data / FILE_NAME
         self._lock = threading.Lock()
+        self._save_lock = threading.Lock()
         self._names = self._saved = self._read()
 
     def names(self) -> frozenset[str]:
@@ -50,12 +52,13 @@ class VanishedZips:
 
     def save(self) -> None:
         """Write the file if the names have changed. Blocks. Raises StoreError."""
-        if (names := self._names) is self._saved:
+        if self._names is self._saved:
             return
-        data = json.dumps({"zips": sorted(names)}).encode()
-        with fs.as_store_error("write", self._path):
+        with self._save_lock, fs.as_store_error("write", self._path):
+            names = self._names
+            data = json.dumps({"zips": sorted(names)}).encode()
             fs.write_atomic(self._path, data, scratch=self._layout.tmp, is_synced=True)
-        self._saved = names
+            self._saved = names
 
     def _read(self) -> frozenset[str]:
         try:
@@ -66,7 +69,9 @@ class VanishedZips:
 
 
 def _parse(document: Any) -> frozenset[str]:
-    names = document["zips"]
-    if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
-        raise ValueError("invalid list of zips")
-    return frozenset(names)
+    return frozenset(map(_parse_name, document["zips"]))
+
+
+def _parse_name(name: object) -> str:
+    path, _, version = str(name).removesuffix(".zip").rpartition("@")
+    return f"{ModuleVersion(path, version)}.zip"
