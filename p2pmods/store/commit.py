@@ -68,13 +68,14 @@ class Committer:
                 return existing
             try:
                 stored = self._install(verified, content)
+                self._core.unreadable.discard(key)
                 self._core.rows.put(stored)
             except StoreError as error:
                 self._core.disk_error = str(error)
                 raise
             self._core.disk_error = None
             self._core.audit.committed(stored)
-            self._core.update_file_proxy(key.module.path)
+            self._core.update_file_proxy(key.module.path, key.module.version)
             return stored
 
     def _keep_existing(self, verified: VerifiedFile) -> StoredFile | None:
@@ -87,6 +88,8 @@ class Committer:
             return None
         existing = self._verifier.verify(verified.key)
         if existing is None:
+            if verified.key in self._core.unreadable and not verified.proven and row.h1 != verified.file.h1:
+                raise StoreError(f"{row.path} cannot be read, and has other content than the new file")
             return None
         checked = verified.file
         # Zips with different bytes can have the same h1. The `go` command treats them as equal, so keep the first.

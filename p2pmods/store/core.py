@@ -79,6 +79,7 @@ class StoreCore:
             raise
         self.file_proxy: Final = FileProxy(layout, self.rows, self.upstream_lists, clock)
         self.on_damaged: Final[Listeners[[FileKey, str]]] = Listeners()  # gets the key and h1 of a lost copy
+        self.unreadable: Final[set[FileKey]] = set()  # stored files that do not count until a read succeeds
         self.generation = 0
         self.disk_error: str | None = self.database.read_only_reason
         self.signers: Final = signers
@@ -175,17 +176,17 @@ class StoreCore:
         else:
             self.disk_error = None
 
-    def update_file_proxy(self, path: str) -> None:
+    def update_file_proxy(self, path: str, version: str | None = None) -> None:
         """Update `list` and the synthesized `.info` files for file:// readers. A failure only sets `disk_error`."""
         try:
-            self.file_proxy.update(path)
+            self.file_proxy.update(path, version)
         except OSError as error:
             self.disk_error = str(fs.store_error("write the version list", self.layout.list_file(path), error))
         except StoreError as error:
             self.disk_error = str(error)
 
     def forget(self, stored: Iterable[StoredFile]) -> None:
-        """Drop the rows of deleted files, which must all belong to one module path.
+        """Drop the rows of deleted files, which must all belong to one version.
 
         The rows stay if the index is not writable or `modules/` is not intact. The caller must hold the module path's
         lock.
@@ -194,9 +195,10 @@ class StoreCore:
         if not gone or not self.is_modules_dir_intact():
             return
         self.generation += 1
+        self.unreadable.difference_update(row.key for row in gone)
         with suppress(StoreError):
             self.rows.delete(gone)
-        self.update_file_proxy(gone[0].key.module.path)
+        self.update_file_proxy(gone[0].key.module.path, gone[0].key.module.version)
 
     def quarantine(self, stored: StoredFile, reason: str) -> None:
         """Move a file into quarantine, or raise StoreError. The caller must hold the module path's lock."""

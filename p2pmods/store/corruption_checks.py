@@ -54,31 +54,49 @@ class FileVerifier:
     def verify(self, key: FileKey, *, force: bool = False) -> StoredFile | None:
         """Return the file if it still has the committed contents.
 
-        Returns None if it is missing, is a synthesized `.info`, or is corrupt and has been quarantined. With `force`,
-        the file is read even if its status is unchanged. Raises StoreError if a disk or index failure prevents the
-        check.
+        Returns None if it is missing or unreadable, is a synthesized `.info`, or is corrupt and has been quarantined.
+        With `force`, the file is read even if its status is unchanged. Raises StoreError if a disk or index failure
+        prevents the check.
         """
-        with self._core.path_lock(key.module.path):
-            row = self._core.rows.get(key)
-            known = row or placeholder_row(self._core.layout, key, self._core.clock())
-            try:
-                descriptor, status = fs.open_regular(known.path)
-            except (FileNotFoundError, NotADirectoryError):
-                self._core.forget([row] if row else [])
-                return None
-            except OSError as error:
-                if error.errno in RESOURCE_ERRNOS:
-                    raise fs.store_error("open", known.path, error) from error
-                self._core.quarantine(known, f"cannot be opened: {error.strerror}")
-                return None
-            try:
-                if row is not None and not force and fs.fingerprint(status) == row.fingerprint:
-                    return None if row.synthesized else row
-                if known.sha256:
-                    return self._compare(known, descriptor)
-                return self._check_unknown(known, descriptor, status)
-            finally:
-                os.close(descriptor)
+        core = self._core
+        with core.path_lock(key.module.path):
+            row, was_unreadable = core.rows.get(key), key in core.unreadable
+            found = self._verify(key, row, force=force or was_unreadable)
+            if found is not None and was_unreadable:
+                core.unreadable.discard(key)
+                core.generation += 1
+        if found is None and row is not None and row.h1:
+            core.on_damaged.notify(key, row.h1)
+        return found
+
+    def _verify(self, key: FileKey, row: StoredFile | None, *, force: bool) -> StoredFile | None:
+        known = row or placeholder_row(self._core.layout, key, self._core.clock())
+        try:
+            descriptor, status = fs.open_regular(known.path)
+        except (FileNotFoundError, NotADirectoryError):
+            self._core.forget([row] if row else [])
+            return None
+        except OSError as error:
+            self._handle_read_error(known, error)
+            return None
+        try:
+            if row is not None and not force and fs.fingerprint(status) == row.fingerprint:
+                return None if row.synthesized else row
+            if known.sha256:
+                return self._compare(known, descriptor)
+            return self._check_unknown(known, descriptor, status)
+        finally:
+            os.close(descriptor)
+
+    def _handle_read_error(self, row: StoredFile, error: OSError) -> None:
+        """Stop using a file that cannot be read. It stays if it may be a last copy, because the error may pass."""
+        if error.errno in RESOURCE_ERRNOS:
+            raise fs.store_error("open", row.path, error) from error
+        if error.errno == errno.ELOOP or row.key.kind is FileKind.INFO:
+            self._core.quarantine(row, f"cannot be read: {error.strerror}")
+        elif row.key not in self._core.unreadable:
+            self._core.unreadable.add(row.key)
+            self._core.generation += 1
 
     def find_damaged(self, rows: Iterable[StoredFile]) -> dict[FileKey, str]:
         """Read stored files in full, quarantine the corrupt ones, and return their keys with the reasons.
@@ -90,7 +108,7 @@ class FileVerifier:
         refreshed: list[tuple[StoredFile, StoredFile]] = []
         for row in rows:
             status = _status_if_intact(row)
-            if status is None:
+            if status is None or row.key in self._core.unreadable:
                 reason = self._damage_reason(row.key)
                 if reason is not None:
                     damaged[row.key] = reason
@@ -114,6 +132,8 @@ class FileVerifier:
                 return None
         except StoreError as error:
             return str(error)
+        if key in self._core.unreadable:
+            return "cannot be read; check the disk and the permissions of the file"
         return "corrupt; it was quarantined and will be downloaded again when needed"
 
     def _compare(self, row: StoredFile, descriptor: int) -> StoredFile | None:
@@ -124,7 +144,7 @@ class FileVerifier:
         try:
             actual_sha256 = hash_file(descriptor)
         except OSError as error:
-            self._core.quarantine(row, f"cannot be read: {error.strerror}")
+            self._handle_read_error(row, error)
             return None
         if actual_sha256 != row.sha256:
             self._core.quarantine(
@@ -157,7 +177,10 @@ class FileVerifier:
                 return None
             checked = check_file(key, status.st_size, descriptor)
             verified = admit(checked, source, (), require_proof=is_toolchain(key.module.path))
-        except (MalformedData, ZipRefused, NeedsProof, OSError) as error:
+        except OSError as error:
+            self._handle_read_error(placeholder, error)
+            return None
+        except (MalformedData, ZipRefused, NeedsProof) as error:
             core.quarantine(placeholder, f"not in the index, and failed verification: {error}")
             return None
         stored = stored_file(verified, placeholder.path, status)
@@ -167,8 +190,16 @@ class FileVerifier:
             core.disk_error = str(error)
             return stored
         core.audit.committed(stored)
-        core.update_file_proxy(key.module.path)
+        core.update_file_proxy(key.module.path, key.module.version)
         return stored
+
+
+def has_recorded_size(row: StoredFile) -> bool:
+    """Return whether the file exists and has the size in its row. This finds the damage of a power loss cheaply."""
+    try:
+        return row.path.lstat().st_size == row.size
+    except OSError:
+        return False
 
 
 def _status_if_intact(row: StoredFile) -> os.stat_result | None:

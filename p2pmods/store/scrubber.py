@@ -11,6 +11,7 @@ import trio
 
 from p2pmods.base.concurrency.supervision import error_boundary, stop_if_cancelled
 from p2pmods.base.errors import StoreError
+from p2pmods.store.corruption_checks import has_recorded_size
 from p2pmods.store.datadir import fs
 from p2pmods.store.index.recovery import walk
 
@@ -23,6 +24,10 @@ if TYPE_CHECKING:
 # bytes; the rate limit charges at least this per file, because opening one also takes time
 MIN_SCRUB_COST: Final = 64 << 10
 _SCRUB_BATCH_SIZE: Final = 64
+_UNPROVEN_PAGE: Final = (
+    "place = 0 AND NOT proven AND h1 IS NOT NULL AND (path, version, kind) > (?, ?, ?)"
+    " ORDER BY path, version, kind LIMIT ?"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,8 +59,9 @@ class Scrubber:
         await trio.to_thread.run_sync(self._core.database.check)
         await trio.to_thread.run_sync(self._add_missing_rows)
         files = size = damaged = 0
-        # Pinned files go first, because they are the hardest to replace.
+        # Pinned files go before the stored files that are due, because they are the hardest to replace.
         batch = await trio.to_thread.run_sync(self._pinned.due_for_scrub, *self._recent_period())
+        batch = await trio.to_thread.run_sync(self._in_doubt) + batch
         while batch := batch or await trio.to_thread.run_sync(self._due):
             for stored in batch:
                 is_intact = await trio.to_thread.run_sync(self._check, stored)
@@ -63,6 +69,19 @@ class Scrubber:
                 await trio.sleep(max(stored.size, MIN_SCRUB_COST) / self._core.limits.scrub_rate)
             batch = []
         return ScrubReport(files, size, damaged)
+
+    def _in_doubt(self) -> list[StoredFile]:
+        """Return the stored files that were unreadable, and those without a proof that are gone or changed size."""
+        core = self._core
+        unreadable = core.unreadable.copy()
+        found = [row for row in map(core.rows.get, unreadable) if row is not None]
+        after = ("", "", "")
+        while page := core.rows.select(_UNPROVEN_PAGE, (*after, core.limits.page_size)):
+            stop_if_cancelled()
+            found += [row for row in page if row.key not in unreadable and not has_recorded_size(row)]
+            last = page[-1].key
+            after = last.module.path, last.module.version, last.kind.value
+        return found
 
     def _due(self) -> list[StoredFile]:
         return self._core.rows.due_for_scrub(_SCRUB_BATCH_SIZE, *self._recent_period())

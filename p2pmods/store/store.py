@@ -110,6 +110,7 @@ class Store:
         self.manifests = ManifestFiles(core.layout)
         self.copied_manifests = ManifestFiles(core.layout, COPY_SUFFIX)
         self.witnesses = WitnessFiles(core.layout, core.side_tables)
+        self.unreadable = core.unreadable
         self.on_damaged = core.on_damaged
         self.alarms = AlarmRecords(core, self._withdrawer)
         self.counts = StoreCounts(core, self.pinned, self.savings, self.alarms)
@@ -146,6 +147,9 @@ class Store:
         if self._lock.is_locked:
             with suppress(StoreError):
                 self.traffic.flush()
+            for path in self._core.file_proxy.postponed.copy():
+                with self._core.path_lock(path):
+                    self._core.update_file_proxy(path)
             self._core.database.close()
             self._lock.release()
 
@@ -209,7 +213,7 @@ class Store:
             if row is None:
                 return None
             raise trio.WouldBlock from None  # The file is gone. `get` will drop its row.
-        if row is None or fs.fingerprint(status) != row.fingerprint:
+        if row is None or fs.fingerprint(status) != row.fingerprint or key in self.unreadable:
             raise trio.WouldBlock  # The file has changed, or a crash prevented its row from being written.
         if row.synthesized:
             return None
@@ -243,7 +247,7 @@ class Store:
 
     def find_damaged(self, files: Sequence[StoredFile]) -> dict[FileKey, str]:
         """Verify stored or pinned `files`, remove the corrupt ones, and return why each failed. Blocks."""
-        pinned = [file for file in files if file.path.parent == self._core.layout.pinned]
+        pinned = {file for file in files if file.path.parent == self._core.layout.pinned}
         damaged = {file.key: reason for file in pinned if (reason := self.pinned.find_damage(file))}
         return damaged | self._verifier.find_damaged(file for file in files if file not in pinned)
 
@@ -345,12 +349,12 @@ class Store:
     def has(self, key: FileKey) -> bool:
         """Return whether `filter_stored` would include `key`. A `get` that follows reuses the query."""
         row = None if self._core.marks.lookup(key) else self._core.rows.get(key)
-        return row is not None and not row.synthesized and self.is_still_trusted(row)
+        return row is not None and not row.synthesized and key not in self.unreadable and self.is_still_trusted(row)
 
     def filter_stored(self, keys: Iterable[FileKey]) -> set[FileKey]:
         """Return the keys that the store can serve. Blocks in proportion to their number. Raises StoreError."""
         stored = self._core.rows.filter_stored([key for key in keys if not self._core.marks.lookup(key)])
-        return stored.difference(*map(self.distrusted, {key.module.path for key in stored}))
+        return stored.difference(self.unreadable.copy(), *map(self.distrusted, {key.module.path for key in stored}))
 
     def filter_unproven(self, modules: Iterable[ModuleVersion]) -> set[FileKey]:
         """Return the `.mod` files and zips of `modules` that are in the store or the module cache without any proof.

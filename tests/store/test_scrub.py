@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store import corruption_checks
+from p2pmods.store import scrubber
 from tests.store.samples import WIDGET, content_of, flip_bit, key, put, put_all
 
 if TYPE_CHECKING:
@@ -94,7 +94,7 @@ async def test_canceled_scrub_stops_during_its_walk(store: Store, monkeypatch: p
             visited += 1
             yield key("zip"), None
 
-    monkeypatch.setattr(corruption_checks, "walk", walk)
+    monkeypatch.setattr(scrubber, "walk", walk)
     with trio.CancelScope() as scope:
         await store.scrub()
     assert scope.cancelled_caught

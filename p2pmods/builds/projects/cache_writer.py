@@ -4,7 +4,8 @@ Only `cache/download` is written. The `go` command compares those files with go.
 needs it, with its own flags. Running `go mod download` instead would unpack for seconds, during which a
 `go clean -modcache` fails, and it cannot add a go.mod file alone.
 
-A file appears complete or not at all, and never replaces another, so none of Go's locks is needed.
+A file appears complete or not at all, and never replaces another, so none of Go's locks is needed. It is synced
+first, because `go` does not recover from a file that a power loss has emptied.
 """
 
 from __future__ import annotations
@@ -15,12 +16,12 @@ import secrets
 import stat
 import sys
 import time
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.concurrency.supervision import stop_if_cancelled
 from p2pmods.base.errors import UserError
-from p2pmods.base.system.files import open_for_reading
+from p2pmods.base.system.files import open_for_reading, sync, sync_directory
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.store.corruption_checks import check_file
 from p2pmods.store.datadir.fs import CHUNK_SIZE
@@ -67,6 +68,7 @@ class CacheWriter:
             if key.kind is FileKind.ZIP and actual and not self._cache.unpacked(key.module).exists():
                 self.add_bytes(f"{key.url_path}hash", actual.encode())
             self._publish(staged, target)
+        _sync_names(target.parent)
         return True
 
     def add_bytes(self, name: str, content: bytes) -> None:
@@ -86,6 +88,8 @@ class CacheWriter:
         try:
             with staged.open("xb") as file:
                 file.writelines(content)
+                file.flush()
+                sync(file.fileno())
             yield staged
         finally:
             staged.unlink(missing_ok=True)
@@ -96,6 +100,7 @@ class CacheWriter:
             if is_allowed and not parent.exists():
                 self._require_no_clean()
                 parent.mkdir(exist_ok=True)
+                _sync_names(parent.parent)
 
     def _publish(self, staged: Path, target: Path) -> None:
         self._require_no_clean()
@@ -121,6 +126,11 @@ def read_chunks(path: Path) -> Iterator[bytes]:
         while chunk := file.read(CHUNK_SIZE):
             stop_if_cancelled()
             yield chunk
+
+
+def _sync_names(directory: Path) -> None:
+    with suppress(OSError):  # Some shared folders cannot do this, and a missing file is only a cache miss.
+        sync_directory(directory)
 
 
 def _is_own(directory: Path) -> bool:

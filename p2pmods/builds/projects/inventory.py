@@ -7,6 +7,7 @@ import time
 from typing import TYPE_CHECKING, NamedTuple
 
 from p2pmods.protocol.replication.needs import Need
+from p2pmods.store.corruption_checks import has_recorded_size
 from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
@@ -80,8 +81,9 @@ class Inventory:
             self._verified.pop(self._stale.pop(), None)
         unknown = list(names.difference(self._verified))
         self._verified.update(dict.fromkeys(unknown))  # From now on, changes to these files are noticed.
+        unreadable = set(map(str, self._store.unreadable.copy()))
         try:
-            sizes = self._store.file_rows.verified_sizes(unknown)
+            sizes = self._store.file_rows.verified_sizes([name for name in unknown if name not in unreadable])
         except BaseException:
             self._stale.update(unknown)
             raise
@@ -99,5 +101,7 @@ class Inventory:
             return None
         key, store = need.key, self._store
         row = store.file_rows.get(key, is_scan=True)
-        size = row.size if row and row.h1 == need.h1 else store.pinned.size(key, need.h1)
+        if row and row.h1 == need.h1 and key not in store.unreadable and has_recorded_size(row):
+            return KeptFile(row.size, False)
+        size = store.pinned.size(key, need.h1)
         return None if size is None else KeptFile(size, False)

@@ -146,10 +146,10 @@ class StoreCommands:
     def _own_files(self, modules: Sequence[ModuleVersion] | None) -> Iterator[list[StoredFile]]:
         if modules is None:
             yield from self.store.pages()
-            yield from map(self.store.pinned.files_for, {key.module for key, _ in self.store.pinned.hashes()})
+            yield from ([file] for file in self.store.pinned.all_rows())
         for module in modules or ():
-            found = (file for kind in FileKind for file in self.local_files.recorded(FileKey(module, kind)))
-            yield [file for file in found if not file.in_module_cache]
+            found = (file for kind in FileKind for file in self.store.rows_for(FileKey(module, kind)))
+            yield [file for file in found if not file.in_module_cache] + self.store.pinned.rows_for(module)
 
 
 def _batches(files: list[StoredFile], max_bytes: int) -> Iterator[list[StoredFile]]:

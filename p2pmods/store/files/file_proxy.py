@@ -14,10 +14,11 @@ These files can be regenerated, so they are not fsynced.
 from __future__ import annotations
 
 import hashlib
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.go.gomod.info import format_info, synthesize_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.semver import is_pseudo_version
 from p2pmods.go.gomod.version_list import format_list, latest, sort_versions
 from p2pmods.store.datadir import fs
 from p2pmods.store.trust.evidence import Source, SourceKind
@@ -25,12 +26,14 @@ from p2pmods.store.types import CachedVersion, StoredFile
 
 if TYPE_CHECKING:
     import os
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
     from pathlib import Path
 
     from p2pmods.store.datadir.layout import Layout
     from p2pmods.store.index.files_table import FileRows
     from p2pmods.store.index.version_lists import UpstreamLists
+
+MAX_RELISTED_VERSIONS: Final = 500  # A module with more is not listed again for each of its pseudo-versions.
 
 
 def synthesized_info(module: ModuleVersion) -> bytes:
@@ -51,15 +54,37 @@ class FileProxy:
         self._rows = rows
         self._upstream_lists = upstream_lists
         self._clock = clock
+        self._lists_tags: dict[str, bool] = {}  # for each module with more than MAX_RELISTED_VERSIONS
+        self.postponed: set[str] = set()  # the modules that have no `list` until their next full update
 
     def versions(self, path: str) -> list[CachedVersion]:
         """Return the versions that have at least one file that is not synthesized, in semver order."""
-        stored, _ = self._stored_kinds(path)
+        stored, _ = _stored_kinds(self._rows.files_for_path(path))
         return [CachedVersion.from_kinds(version, stored[version]) for version in sort_versions(stored)]
 
-    def update(self, path: str) -> None:
-        """Update `list` and the synthesized `.info` files of a module path."""
-        stored, synthesized = self._stored_kinds(path)
+    def update(self, path: str, version: str | None = None) -> None:
+        """Update `list` and the synthesized `.info` files of a module path, of which only `version` has changed."""
+        if version is not None and path in self._lists_tags and is_pseudo_version(version):
+            self._update_pseudo_version(ModuleVersion(path, version))
+            return
+        stored, synthesized = _stored_kinds(self._rows.files_for_path(path))
+        complete = self._update_infos(path, stored, synthesized)
+        self._write_list(path, complete, set(stored))
+        self.postponed.discard(path)
+        self._lists_tags.pop(path, None)
+        if len(stored) > MAX_RELISTED_VERSIONS:
+            self._lists_tags[path] = not all(map(is_pseudo_version, complete))
+
+    def _update_pseudo_version(self, module: ModuleVersion) -> None:
+        rows = filter(None, (self._rows.get(FileKey(module, kind)) for kind in FileKind))
+        stored, synthesized = _stored_kinds((module.version, row.key.kind, row.synthesized) for row in rows)
+        self._update_infos(module.path, stored, synthesized)
+        if not self._lists_tags[module.path]:  # A list of tags does not depend on pseudo-versions.
+            fs.remove(self._layout.list_file(module.path))
+            self.postponed.add(module.path)
+
+    def _update_infos(self, path: str, stored: dict[str, set[FileKind]], synthesized: set[str]) -> set[str]:
+        """Add and drop synthesized `.info` files, and return the versions that can be served in full."""
         complete = {version for version, kinds in stored.items() if {FileKind.MOD, FileKind.ZIP} <= kinds}
         missing_info = {version for version in complete if FileKind.INFO not in stored[version]}
         for version in missing_info - synthesized:
@@ -69,17 +94,7 @@ class FileProxy:
                 FileKey(ModuleVersion(path, version), FileKind.INFO),
                 has_real_info=FileKind.INFO in stored.get(version, ()),
             )
-        self._write_list(path, complete, set(stored))
-
-    def _stored_kinds(self, path: str) -> tuple[dict[str, set[FileKind]], set[str]]:
-        stored: dict[str, set[FileKind]] = {}
-        synthesized = set()
-        for version, kind, is_synthesized in self._rows.files_for_path(path):
-            if is_synthesized:
-                synthesized.add(version)
-            else:
-                stored.setdefault(version, set()).add(kind)
-        return stored, synthesized
+        return complete
 
     def _synthesize(self, module: ModuleVersion) -> None:
         key, data = FileKey(module, FileKind.INFO), synthesized_info(module)
@@ -106,6 +121,17 @@ class FileProxy:
         data = format_list(complete)
         if _read_or_empty(target) != data:
             fs.write_atomic(target, data, scratch=self._layout.tmp, is_synced=False)
+
+
+def _stored_kinds(files: Iterable[tuple[str, FileKind, bool]]) -> tuple[dict[str, set[FileKind]], set[str]]:
+    stored: dict[str, set[FileKind]] = {}
+    synthesized = set()
+    for version, kind, is_synthesized in files:
+        if is_synthesized:
+            synthesized.add(version)
+        else:
+            stored.setdefault(version, set()).add(kind)
+    return stored, synthesized
 
 
 def synthesized_row(key: FileKey, layout: Layout, data: bytes, now: float, status: os.stat_result) -> StoredFile:

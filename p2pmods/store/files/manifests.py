@@ -39,12 +39,22 @@ class ManifestFiles:
         """Return the manifest after checking its signatures, or None if it is missing or invalid."""
         return read_manifest(self._layout.modules, module, self._suffix)
 
-    def save(self, manifest: SignedManifest) -> None:
-        """Write `manifest`, replacing any existing one. Raises OSError."""
+    def save(self, manifest: SignedManifest, *, is_synced: bool = True) -> None:
+        """Write `manifest`, replacing any existing one. Without `is_synced`, call `sync` later. Raises OSError."""
         path = self._path(manifest.manifest.module)
         fs.make_directories(self._layout.data, path.parent)
-        fs.write_atomic(path, manifest.note, scratch=self._layout.tmp, is_synced=False)
+        # A power loss must not empty a manifest that was already safe.
+        fs.write_atomic(path, manifest.note, scratch=self._layout.tmp, is_synced=is_synced or path.exists())
+        if is_synced:
+            fs.sync_directory(path.parent)
         self.on_saved.notify(manifest.manifest.module)
+
+    def sync(self, module: ModuleVersion) -> None:
+        """Flush the manifest of `module` to the disk, if it still has one. Raises StoreError."""
+        path = self._path(module)
+        with fs.as_store_error("sync", path), suppress(FileNotFoundError):
+            fs.sync_file(path)
+            fs.sync_directory(path.parent)
 
     def remove(self, module: ModuleVersion) -> None:
         fs.remove(self._path(module))

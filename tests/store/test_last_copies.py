@@ -1,0 +1,272 @@
+"""A private file counts as a copy only while it is safely on disk, and the store never loses a good one by itself."""
+
+from __future__ import annotations
+
+import errno
+import os
+import random
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+
+from p2pmods.base.errors import StoreError
+from p2pmods.builds.projects.cache_writer import CacheWriter
+from p2pmods.builds.projects.inventory import Inventory
+from p2pmods.config.policy.marks import VersionRefused
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.protocol.replication.needs import Need
+from p2pmods.store.datadir import fs
+from p2pmods.store.files import file_proxy
+from p2pmods.store.index.audit_rotation import rotate_audit
+from p2pmods.store.limits import StoreLimits
+from p2pmods.store.module_cache import ModuleCache
+from p2pmods.store.trust.evidence import Pin, Source, SourceKind
+from p2pmods.store.trust.file_verification import ExpectedHash, admit
+from tests.store.opening import open_store
+from tests.store.samples import WIDGET, audit, content_of, key, put, verified
+
+LIMITS = StoreLimits(scrub_rate=1e15)
+pytestmark = pytest.mark.limits(store=LIMITS)
+
+ANN = Source(SourceKind.PEER, "ann", 1000.0)
+ZIP, MOD, INFO = key("zip"), key("mod"), key("info")
+NEWER = ModuleVersion(WIDGET.path, "v1.9.0")
+DAY = 86400
+
+
+def admitted(file, note="", source=ANN):
+    content = content_of(file, note)
+    checked = verified(file, content).file
+    return admit(checked, source, [ExpectedHash(checked.h1, Pin("go.sum"))]), content
+
+
+def pin(store, file, note="", source=ANN):
+    placed = store.pinned.place(*admitted(file, note, source))
+    store.pinned.sync(placed)
+    return placed
+
+
+def counts(store, file):
+    return bool(Inventory(store).find([Need(str(file.key), file.h1)]))
+
+
+def damage(path, how):
+    before, content = path.stat(), bytearray(path.read_bytes())
+    if how == "deleted":
+        path.unlink()
+        return
+    content[35] ^= 1
+    path.write_bytes({"empty": b"", "truncated": content[:30], "flipped": content}[how])
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+def fail_with_io_error(*_args):
+    raise OSError(errno.EIO, "Input/output error")
+
+
+@pytest.fixture
+def synced(monkeypatch):
+    """Record the inode of each file and directory that is synced."""
+    inodes = []
+    for module in ("base.system.files", "store.datadir.fs", "builds.projects.cache_writer"):
+        monkeypatch.setattr(f"p2pmods.{module}.sync", lambda descriptor: inodes.append(os.fstat(descriptor).st_ino))
+    return inodes
+
+
+@pytest.mark.posix("directories can be synced")
+def test_a_file_is_served_at_once_but_counts_only_after_its_sync(store, synced):
+    file = store.pinned.place(*admitted(ZIP))
+    assert store.pinned.find(ZIP, file.h1)
+    assert (synced, counts(store, file)) == ([], False)
+    changes = store.pinned.changes
+    store.pinned.sync(file)
+    assert synced == [file.path.stat().st_ino, file.path.parent.stat().st_ino]
+    assert counts(store, file)
+    assert store.pinned.changes > changes
+    store.pinned.place(*admitted(ZIP))
+    assert file.path.stat().st_ino == synced[0], "a second download leaves the synced file in place"
+
+
+@pytest.mark.posix("directories can be synced")
+def test_files_that_enter_or_leave_the_module_cache_are_synced(store, tmp_path, synced):
+    cache = ModuleCache(tmp_path / "mod")
+    assert CacheWriter(cache, lambda: False).add(ZIP, [content_of(ZIP)], None)
+    assert {path.stat().st_ino for path in cache.download.rglob("*")} <= set(synced)
+    synced.clear()
+    stored = store.commit(verified(ZIP, content_of(ZIP)), cache.download / ZIP.url_path)
+    assert {stored.path.stat().st_ino, stored.path.parent.stat().st_ino} <= set(synced)
+
+
+async def test_after_a_crash_an_unsynced_file_counts_only_once_it_has_been_read(store, data):
+    whole, torn = (store.pinned.place(*admitted(file)) for file in (MOD, ZIP))
+    store.close()
+    damage(torn.path, "truncated")
+    with closing(open_store(data, limits=LIMITS)) as again:
+        assert (counts(again, whole), counts(again, torn)) == (False, False)
+        await again.scrub()
+        assert (counts(again, whole), counts(again, torn)) == (True, False)
+
+
+@pytest.mark.parametrize("noticed_by", ["scrub", "request", "verify"])
+@pytest.mark.parametrize("add", [pin, put])
+async def test_a_damaged_copy_stops_counting_and_can_be_replaced(store, clock, add, noticed_by):
+    inventory, lost = Inventory(store), []
+    store.on_damaged.append(lambda *file: lost.append(file))
+    for how in ("empty", "truncated", "flipped", "deleted"):
+        file = add(store, ZIP)
+        await store.scrub()
+        assert counts(store, file)
+        version = inventory.version
+        damage(file.path, how)
+        if noticed_by == "scrub":
+            clock.now += 15 * DAY * (how == "flipped")
+            assert (await store.scrub()).damaged == 1
+        elif noticed_by == "verify":
+            assert list(store.find_damaged([file])) == [ZIP]
+        else:
+            assert (await store.get(ZIP), store.pinned.find(ZIP, file.h1)) == (None, None)
+        assert inventory.version != version
+        assert not counts(store, file)
+        assert (lost.pop(), store.pinned.used_bytes()) == ((ZIP, file.h1), 0)
+
+
+async def test_scrubs_are_paced_and_go_on_after_the_clock_was_ahead(store, clock):
+    pin(store, ZIP)
+    read = []
+    for days in (13, 2, 1, 3650, -3650, 1):
+        clock.now += days * DAY
+        read.append((await store.scrub()).files)
+    assert read == [0, 1, 0, 1, 1, 0]
+
+
+@pytest.mark.parametrize("add", [pin, put])
+async def test_a_read_error_suspends_a_copy_without_deleting_it(store, monkeypatch, add):
+    file = add(store, ZIP)
+    with monkeypatch.context() as patch:
+        patch.setattr(fs, "pread", fail_with_io_error)
+        assert "cannot be read" in store.find_damaged([file])[ZIP]
+        assert not counts(store, file)
+    await store.scrub()
+    assert counts(store, file)
+
+
+def test_a_request_under_another_version_does_not_condemn_a_zip(store):
+    file = pin(store, ZIP)
+    assert store.pinned.find(key("zip", NEWER), file.h1) is None
+    assert store.pinned.find(ZIP, file.h1)
+
+
+def test_both_contents_of_a_moved_tag_survive(store):
+    old = put(store, ZIP, note="old")
+    new = pin(store, ZIP, "new")
+    for file in (new, old):  # The first one replaces the stored file, and the second one fails to.
+        [pinned] = store.pinned.files_for(WIDGET)
+        assert pinned.h1 == file.h1
+        store.promote_pinned(pinned, ExpectedHash(file.h1, Pin("go.sum")))
+        assert counts(store, old)
+        assert counts(store, new)
+
+
+def test_a_replaced_file_is_not_promoted(store):
+    file = pin(store, ZIP)
+    file.path.write_bytes(content_of(ZIP, "tampered"))
+    store.promote_pinned(file, ExpectedHash(file.h1, Pin("go.sum")))
+    assert store.kept_hashes(ZIP) == set()
+
+
+def test_eviction_spares_files_in_use_and_takes_the_metadata_last(store, data, clock):
+    mod, listed = pin(store, MOD), pin(store, ZIP)
+    info = put(store, INFO).path
+    accepted, copied = info.with_suffix(".manifest"), info.with_suffix(".manifest-copy")
+    accepted.touch()
+    copied.touch()
+    store.pinned.mark_used(MOD, mod.h1)
+    current = pin(store, ZIP, source=replace(ANN, at=clock.now))
+    assert [store.evict_pinned(file, "full") for file in (mod, current)] == [0, 0]
+    clock.now += DAY
+    assert [store.evict_pinned(file, "full") for file in (listed, current)] == [0, current.size]
+    assert audit(data)[-1].items() >= {"event": "evicted", "h1": current.h1, "reason": "full"}.items()
+    assert set(info.parent.iterdir()) == {info, accepted, copied}
+    assert store.evict_pinned(mod, "full") == mod.size
+    assert set(info.parent.iterdir()) == {accepted}
+    assert not store.has_rows(WIDGET)
+
+
+@pytest.mark.parametrize("has_row", [True, False])
+def test_a_go_mod_from_an_older_node_stays_while_another_version_shares_it(store, has_row):
+    path = pin(store, MOD).path
+    path.rename(path.with_name(path.name.partition("-")[0] + ".mod"))
+    pin(store, key("mod" if has_row else "zip", NEWER))
+    [file] = store.pinned.files_for(WIDGET)
+    store.promote_pinned(file, ExpectedHash(file.h1, Pin("go.sum")))
+    assert store.pinned.files_for(WIDGET) == []
+    assert store.pinned.find(key("mod", NEWER), file.h1)
+
+
+def test_rm_leaves_nothing_or_fails(store, data, monkeypatch):
+    damage(pin(store, ZIP).path, "truncated")
+    store.pinned.quarantine(pin(store, MOD), "corrupt")
+    with monkeypatch.context() as patch:
+        patch.setattr(fs, "unlink", fail_with_io_error)
+        with pytest.raises(StoreError):
+            store.remove(WIDGET)
+    store.remove(WIDGET)
+    with pytest.raises(VersionRefused):
+        pin(store, ZIP)
+    assert [*data.glob("pinned/*"), *data.glob("quarantine/*"), *data.glob("tmp/*")] == []
+
+
+def test_files_without_index_and_log_are_found_but_gain_no_trust(store, data):
+    files = [pin(store, file) for file in (ZIP, MOD, key("mod", NEWER))]
+    store.close()
+    for name in ("index.sqlite", "audit.jsonl"):
+        (data / name).unlink()
+    (data / "pinned" / f"{'0' * 64}.zip").write_bytes(b"PK, but not a zip")
+    with closing(open_store(data)) as again:
+        assert {file.key for file in again.pinned.all_files()} == {ZIP, MOD}
+        assert all(counts(again, file) for file in files)
+        assert [file.source.kind for file in again.pinned.all_files()] == [SourceKind.IMPORT] * 3
+        again.remove(WIDGET)
+        assert [file.path.exists() for file in files] == [False, False, True]
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_the_listing_matches_the_disk_in_any_history(data, clock, monkeypatch, seed):
+    monkeypatch.setattr("p2pmods.store.index.audit_rotation.BYTES_PER_FILE", 0)
+    choose, kept = random.Random(seed).choice, {}
+    store = open_store(data, clock=clock, limits=LIMITS)
+    stored = put(store, ZIP, note="stored")
+    for _ in range(30):
+        clock.now += choose([-1, 2]) * 20 * DAY + DAY
+        match choose(["pin", "pin", "pin", "evict", "damage", "rotate", "rebuild"]):
+            case "pin":
+                file = pin(store, key(choose(["mod", "zip"]), choose([WIDGET, NEWER])), choose("ab"))
+                kept[file.path] = file
+            case "evict" if kept:
+                assert store.evict_pinned(kept.pop(choose(list(kept))), "full")
+            case "damage" if kept:
+                kept.pop(choose(list(kept))).path.write_bytes(b"torn")
+                await store.scrub()
+            case "rotate":
+                assert rotate_audit(store._core, min_size=0)
+            case "rebuild":
+                store.close()
+                (data / "index.sqlite").unlink()
+                store = open_store(data, clock=clock, limits=LIMITS)
+        assert set(store.pinned.all_files()) == set(kept.values())
+        assert store.pinned.used_bytes() == sum(path.stat().st_size for path in data.glob("pinned/*"))
+        assert all(counts(store, file) for file in (stored, *kept.values()))
+    store.close()
+
+
+def test_a_module_with_many_pseudo_versions_is_not_listed_again_for_each(store, monkeypatch):
+    monkeypatch.setattr(file_proxy, "MAX_RELISTED_VERSIONS", 1)
+    versions = [f"v0.0.0-2024010100000{second}-0123456789ab" for second in range(4)]
+    for version in versions:
+        for kind in ("mod", "zip"):
+            path = put(store, key(kind, ModuleVersion(WIDGET.path, version))).path
+        assert path.with_suffix(".info").exists()
+    assert not path.with_name("list").exists(), "an outdated list would make `go` choose an old version"
+    store.close()
+    assert path.with_name("list").read_text().split() == versions
