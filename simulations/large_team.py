@@ -132,6 +132,7 @@ class Member:
             pollers=lambda: self.leaves,
             announced=lambda module: team.announced.get(module, ()) if self.has_catalogs else (),
             is_remote=lambda node: team.members[node].is_remote,
+            seeds=frozenset,
         )
         self.surveys = Surveys(this, self.holders, this, bans)
         self.manifests = TeamManifests(this, self.holders, self.surveys, this, this)

@@ -201,6 +201,7 @@ def build_membership(
         pollers=role_driver.pollers,
         announced=inputs.context.announced,
         is_remote=teammates.is_over_vpn,
+        seeds=lambda: records.seeds,
     )
     return MembershipParts(
         swim=swim,

@@ -13,6 +13,7 @@ from p2pmods.config.network_policy import Purpose
 from p2pmods.config.privacy import current_decision
 from p2pmods.proxy.fetch.bucket_modules import BucketModules
 from p2pmods.proxy.fetch.bucket_private_modules import BucketPrivateModules
+from p2pmods.proxy.fetch.bucket_recovery import BucketRecovery
 from p2pmods.proxy.fetch.cache_contents import CachedCopy, LocalFiles
 from p2pmods.proxy.fetch.delta import Deltas
 from p2pmods.proxy.fetch.fetcher import Fetcher
@@ -58,6 +59,7 @@ class FetchParts:
     block_check: UpstreamBlockCheck
     withdrawals: Withdrawals
     moved_tags: MovedTagCheck
+    bucket_recovery: BucketRecovery | None  # None without a bucket
 
 
 def build_fetch(
@@ -110,6 +112,11 @@ def build_fetch(
             privacy=core.privacy,
             limits=limits.search,
         )
+    recovery = None
+    if bucket is not None:
+        room = ingest.disk_limiter.room
+        recovery = BucketRecovery(store, ingest.ingester, bucket_modules, private_bucket, room, background)
+        store.on_damaged.append(recovery.on_damaged)
     deltas = None
     if config.delta_downloads:
         caches = [store.modules, *([] if ingest.module_cache is None else [ingest.module_cache.download])]
@@ -158,6 +165,7 @@ def build_fetch(
         used_files=used_files,
         block_check=block_check,
         withdrawals=withdrawals,
+        bucket_recovery=recovery,
         moved_tags=MovedTagCheck(sources, fetcher, upstream.vcs, core.alarms, core.privacy),
     )
 

@@ -5,6 +5,7 @@ The public swarm is asked only through this node's neighbors. In a team, the ord
 1. The likely holders: teammates that have just said that they have the version, or whose catalogs list it.
 2. The neighbors.
 3. All other members, in a survey (see `survey.py`).
+4. For a file, the seeds, even if they were busy in an earlier step.
 
 Catalogs lag behind and some members have none, so they only order the search. No miss is remembered, because a
 teammate may get the module at any moment.
@@ -49,7 +50,7 @@ class Holders:
     """Chooses the peers to ask for a module version, and sends them requests.
 
     `view` returns the known directors, and `pollers` the nodes that get their list from this one.
-    `announced` returns the members whose catalogs list a version.
+    `announced` returns the members whose catalogs list a version, and `seeds` the known seeds.
     """
 
     def __init__(
@@ -62,7 +63,9 @@ class Holders:
         pollers: Callable[[], Iterable[str]],
         announced: Callable[[ModuleVersion], Iterable[str]],
         is_remote: Callable[[str], bool],
+        seeds: Callable[[], frozenset[str]],
     ) -> None:
+        self._seeds = seeds
         self.announced = announced
         self.is_remote = is_remote  # whether a node is a teammate that is reached over a VPN
         self._links = links
@@ -114,6 +117,11 @@ class Holders:
     def online(self) -> list[str]:
         """Return the directors and the linked nodes. Every other member is the leaf of one of them."""
         return self._reachable(sorted(self._view().directors | self._links.linked()))
+
+    def seeds(self) -> list[str]:
+        """Return the team's online seeds. They can serve files from their buckets, which no survey finds."""
+        seeds = self._seeds()
+        return [] if self._policy.is_public else [node for node in self.online() if node in seeds]
 
     def leaves(self) -> list[str]:
         """Return the leaves that keep a link to this node, and that other members therefore reach through it."""

@@ -151,6 +151,7 @@ class HashClient:
             yield Attempt(partial(self._ask_all, self._holders.leaves(), request, exclude))
             return
         yield Attempt(partial(self._survey, request, exclude))
+        yield Attempt(partial(self._ask_all, self._holders.seeds(), request, exclude))
         relays = self._usable(self._holders.relays(), exclude)[: self._limits.max_relays]
         yield Attempt(partial(self._ask_all, relays, _for_relay(request), exclude))
 

@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from p2pmods.proxy.ingest.prover import Prover
     from p2pmods.proxy.ingest.spool import Spool
     from p2pmods.sources.bucket.reader import BucketReader
+    from p2pmods.store.trust.file_verification import VerifiedFile
 
 
 class PlaceholderInfo(Unavailable):
@@ -125,6 +126,12 @@ class BucketModules:
             return await self._ingest(key, spool)
         except StoreError as error:
             raise Unavailable("cache", str(error)) from error
+
+    async def download_by_hash(self, key: FileKey, h1: str, spool: Spool, *, is_last_resort: bool) -> VerifiedFile:
+        """Download the `.mod` or zip to `spool` and compare it with `h1`. Raises SourceError and StoreError."""
+        limit = RESOURCE_KINDS[key.kind].max_size
+        await self._reader.download(file_key(key), spool, limit, is_last_resort=is_last_resort)
+        return await self._ingester.admit_pinned(key, spool.content(), self._reader.source(), h1)
 
     async def _download(
         self, key: FileKey, sink: Spool | IncomingFile, *, may_defer: bool, is_last_resort: bool

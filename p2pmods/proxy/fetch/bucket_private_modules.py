@@ -9,6 +9,7 @@ it can generate a key and sign a manifest. So a file is accepted only if its has
   from teammates, never from the bucket. The signers need not exist any more, so a new seed can restore a lost one's
   modules.
 - The client's go.sum. The file is then pinned, and served only to clients that have the same hash.
+  This is the only way to get an unsigned file, which the bucket has under its hash.
 """
 
 from __future__ import annotations
@@ -20,15 +21,16 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.base.errors import MalformedData, NotFound, Refused, SourceError, StoreError, Unavailable
+from p2pmods.go.gomod.info import MAX_INFO, shared_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.sumdb.note import MAX_NOTE
 from p2pmods.proxy.fetch.bucket_modules import PlaceholderInfo, parse_versions, trim_info
-from p2pmods.sources.bucket.client import BUCKET
-from p2pmods.sources.bucket.layout import file_key, versions_prefix
+from p2pmods.sources.bucket.client import BUCKET, TooLarge
+from p2pmods.sources.bucket.layout import file_key, hash_key, unsigned_info_key, versions_prefix
 from p2pmods.sources.upstream.limits import RESOURCE_KINDS
 from p2pmods.store.files.manifests import manifest_name
 from p2pmods.store.trust.evidence import Signed
-from p2pmods.store.trust.file_verification import ExpectedHash
+from p2pmods.store.trust.file_verification import ExpectedHash, VerifiedFile, check_info
 from p2pmods.store.trust.manifest import open_manifest
 
 if TYPE_CHECKING:
@@ -78,23 +80,78 @@ class BucketPrivateModules:
 
         `h1` is the hash in the client's go.sum, if that is known.
         """
+        try:
+            try:
+                return await self._fetch_signed(key, spool, h1, is_last_resort=is_last_resort)
+            except (NotFound, Refused, TooLarge):
+                if h1 is None:
+                    raise
+            if key.kind is FileKind.INFO:  # The go.sum shows that the version exists.
+                spool.discard()
+                return await self.fetch_info(key, is_last_resort=is_last_resort)
+            verified = await self.download_by_hash(key, h1, spool, is_last_resort=is_last_resort)
+            return await self._ingester.save_pinned(verified, spool.content())
+        except StoreError as error:
+            raise Unavailable("cache", str(error)) from error
+
+    async def _fetch_signed(self, key: FileKey, spool: Spool, h1: str | None, *, is_last_resort: bool) -> FetchResult:
         signed = await self._read_manifest(key.module, is_last_resort=is_last_resort)
         is_info = key.kind is FileKind.INFO
         expected = await self._expected_hash(signed, FileKind.MOD if is_info else key.kind)
-        if expected is None and h1 is None:
+        if expected is None:
             raise self._refusal(key, signed)
-        if expected is None and is_info:
-            raise PlaceholderInfo(BUCKET, "has only an untrusted copy")
-        if not is_info and h1 is not None and (expected is None or expected.h1 != h1):
-            expected = None
-            if signed.manifest.h1(key.kind) != h1:
-                raise Refused(BUCKET, "its copy does not match go.sum")
+        if not is_info and h1 not in (None, expected.h1):
+            raise Refused(BUCKET, "its copy does not match go.sum")
+        limit = RESOURCE_KINDS[key.kind].max_size
+        await self._reader.download(file_key(key), spool, limit, is_last_resort=is_last_resort)
+        with self._reader.verifying(file_key(key)) as source:
+            if is_info:
+                data = spool.read(0, spool.size)
+                spool.discard()
+                return await self._ingester.ingest_metadata(key, trim_info(data), source)
+            return await self._ingester.ingest_signed(key, spool.content(), source, expected)
+
+    async def fetch_info(self, key: FileKey, *, is_last_resort: bool) -> FetchResult:
+        """Store the result of `read_info` for a version that is known to exist. Raises SourceError."""
+        data = await self.read_info(key.module, is_last_resort=is_last_resort)
+        return await self._ingester.ingest_metadata(key, data, self._reader.source())
+
+    async def download_by_hash(self, key: FileKey, h1: str, spool: Spool, *, is_last_resort: bool) -> VerifiedFile:
+        """Download the `.mod` or zip with this hash to `spool`, signed or not. Raises SourceError and StoreError."""
+
+        async def download(name: str) -> None:
+            spool.restart()
+            await self._reader.download(name, spool, RESOURCE_KINDS[key.kind].max_size, is_last_resort=is_last_resort)
+
+        with suppress(NotFound, Refused, TooLarge):
+            await download(hash_key(key, h1))
+            with self._reader.verifying(hash_key(key, h1)) as source:
+                return await self._ingester.admit_pinned(key, spool.content(), source, h1)
+        await download(file_key(key))
         try:
-            limit = RESOURCE_KINDS[key.kind].max_size
-            await self._reader.download(file_key(key), spool, limit, is_last_resort=is_last_resort)
-            return await self._ingest(key, spool, expected, h1)
-        except StoreError as error:
-            raise Unavailable("cache", str(error)) from error
+            return await self._ingester.admit_pinned(key, spool.content(), self._reader.source(), h1)
+        except Refused as error:  # The object need not be damaged, because the tag may have moved.
+            raise Refused(BUCKET, "its copy does not match go.sum") from error
+
+    async def read_info(self, module: ModuleVersion, *, is_last_resort: bool) -> bytes:
+        """Return the version and time from the `.info` of a signed or unsigned version. Raises SourceError."""
+        key = FileKey(module, FileKind.INFO)
+
+        async def read(name: str) -> bytes:
+            data = await self._reader.get(name, MAX_INFO, is_last_resort=is_last_resort)
+            with self._reader.verifying(name):
+                check_info(key, data)
+                return shared_info(trim_info(data), with_origin=False)
+
+        with suppress(NotFound, Refused, PlaceholderInfo):
+            return await read(unsigned_info_key(module))
+        return await read(file_key(key))
+
+    async def trusted_manifest(self, module: ModuleVersion, *, is_last_resort: bool) -> SignedManifest | None:
+        """Return the bucket's manifest with only the signatures of known nodes, or None unless those are enough."""
+        with suppress(SourceError):
+            return self._attested(await self._read_manifest(module, is_last_resort=is_last_resort))
+        return None
 
     async def versions(self, path: str, *, is_last_resort: bool) -> list[str]:
         """Return the highest versions whose zips are in the bucket with a trusted manifest."""
@@ -180,13 +237,3 @@ class BucketPrivateModules:
             f"{key.module} is not signed by enough of the nodes in `signers` (need {self._signers.required})",
             advice="list your own nodes in `signers`, including those that no longer exist",
         )
-
-    async def _ingest(self, key: FileKey, spool: Spool, expected: ExpectedHash | None, h1: str | None) -> FetchResult:
-        with self._reader.verifying(file_key(key)) as source:
-            if key.kind is FileKind.INFO:
-                data = spool.read(0, spool.size)
-                spool.discard()
-                return await self._ingester.ingest_metadata(key, trim_info(data), source)
-            if expected is None:
-                return await self._ingester.ingest_pinned(key, spool.content(), source, h1)
-            return await self._ingester.ingest_signed(key, spool.content(), source, expected)

@@ -293,7 +293,8 @@ class Fetcher:
         if not any(proof.h1 != h1 for proof in self._prover.cached_hashes(key)):
             found = await self.local_by_hash.find(key, h1)
             if found is None and not cached_only:
-                found = await Search(self._sources, FetchRequest(key, h1)).neighbors()
+                search = Search(self._sources, FetchRequest(key, h1))
+                found = await search.neighbors() or await search.bucket()
                 found = found or await download_by_hash(self._ingester, self._upstream, key, h1)
         return replace(found, cacheable=False) if isinstance(found, FetchResult) else local
 

@@ -13,6 +13,7 @@ class UploadLimits:
 
     batch_delay: float = 0.25  # Between a change in the cache and its upload, so that a version's files go together.
     recheck_interval: float = 300.0  # Between checks of the bucket's ID and tree head while the queue is empty.
+    marks_interval: float = 10.0  # Between checks for versions to delete, which send no request.
     skipped_interval: float = 3600.0  # Between checks of whether the skipped versions may be uploaded now.
     backoff: Backoff = Backoff(1.0, 60.0)  # Short, because the queued files may have no other copy.  # noqa: RUF009
     drain_timeout: float = 3.0  # For the uploads that are still queued when the node stops.

@@ -28,7 +28,14 @@ from p2pmods.go.sumdb.note import MAX_NOTE
 from p2pmods.proxy.ingest.spool import Spool
 from p2pmods.proxy.sharing.bucket_checksums import read_or_empty
 from p2pmods.sources.bucket.client import KeyWithheld, TooLarge
-from p2pmods.sources.bucket.layout import file_key, hash_key, hashes_prefix, list_key, versions_prefix
+from p2pmods.sources.bucket.layout import (
+    file_key,
+    hash_key,
+    hashes_prefix,
+    list_key,
+    unsigned_info_key,
+    versions_prefix,
+)
 from p2pmods.sources.upstream.limits import RESOURCE_KINDS
 from p2pmods.store.datadir.layout import parse_names
 from p2pmods.store.files.file_proxy import synthesized_info
@@ -171,14 +178,11 @@ class FileUploader:
 
     async def _upload_by_hash(self, module: ModuleVersion, files: list[StoredFile]) -> set[FileContent]:
         sizes = await self._list(hashes_prefix(module))
-        info = FileKey(module, FileKind.INFO)
-        uploaded: set[FileContent] = set()
+        uploaded: set[FileContent] = {(FileKind.INFO, None)}
         for file in files:
             if file.h1 is not None and await self._upload_file(hash_key(file.key, file.h1), file, sizes):
                 uploaded.add((file.key.kind, file.h1))
-                if file.key.kind is FileKind.MOD:
-                    await self._upload_info(hash_key(info, file.h1), info, sizes)
-                    uploaded.add((FileKind.INFO, None))
+        await self._upload_info(unsigned_info_key(module), FileKey(module, FileKind.INFO), sizes)
         return uploaded
 
     async def remove(self, module: ModuleVersion) -> None:

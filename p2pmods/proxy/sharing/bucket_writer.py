@@ -6,8 +6,10 @@ every few minutes in any case. `bucket_files.py` and `bucket_checksums.py` uploa
 The index remembers what has been uploaded, which is wrong once someone has emptied the bucket or pointed the same
 URL at another server. So the bucket has a random ID, and the whole cache is queued again whenever that changes.
 
-Malware is the only thing that a writer deletes, because a reader that cannot reach the upstream would build it. The
-store's marks are the queue for that, so a restart or an outage of the bucket loses nothing.
+A writer deletes malware, because a reader that cannot reach the upstream would build it. It also deletes a version
+that is both removed with `rm` and denied by a rule, which is how a team gets rid of a leaked secret. Either one alone
+can be undone, so it must not destroy the last copy. The store's marks are the queue for deletions, so a restart or an
+outage of the bucket loses nothing.
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ import trio
 
 from p2pmods.base.concurrency.backoff import Retry
 from p2pmods.base.concurrency.supervision import error_boundary, internal_error_message
+from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import SourceError, StoreError, SumdbError
 from p2pmods.base.problems import Problem
 from p2pmods.config.policy.marks import MarkState
@@ -86,7 +89,7 @@ class BucketWriter:
         self._skipped_due_at = 0.0  # when to look at the skipped versions again, on the trio clock
         self._rules: Rules | None = None  # the rules under which they were skipped
         self._problem: str | None = None
-        self._removed: set[Mark] = set()  # the malware that is known not to be in the bucket
+        self._removed: set[Mark] = set()  # of the unwanted versions that are known not to be in the bucket
         self._removal_problem: str | None = None  # separate, because it must not hold up the uploads
         self.has_file = files.has
         bucket.on_damaged.append(self._on_damaged)
@@ -102,7 +105,12 @@ class BucketWriter:
 
     async def run(self) -> None:
         """Upload until canceled."""
-        with self._store.file_rows.on_change.subscribed(self._on_rows_changed):
+        with (
+            self._store.file_rows.on_change.subscribed(self._on_rows_changed),
+            self._store.pinned.on_change.subscribed(self._on_rows_changed),
+            self._store.manifests.on_saved.subscribed(self._on_manifest_saved),
+            self._store.copied_manifests.on_saved.subscribed(self._on_manifest_saved),
+        ):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._count_queue)
                 await self._run_passes()
@@ -145,6 +153,14 @@ class BucketWriter:
         with suppress(trio.RunFinishedError):
             self._token.run_sync_soon(self.wake, idempotent=True)
 
+    def _on_manifest_saved(self, module: ModuleVersion) -> None:
+        """Queue a version whose signature may have arrived after its files. The store calls this from any thread."""
+        if self._queue.includes_unproven:
+            with suppress(StoreError):
+                self._queue.requeue([module])  # The node may stop before the next pass.
+            with suppress(trio.RunFinishedError):
+                self._token.run_sync_soon(self._requeue, module)
+
     def wake(self) -> None:
         """Start a pass."""
         self._changed.set()
@@ -172,6 +188,7 @@ class BucketWriter:
     async def _run_passes(self) -> None:
         while True:
             self._changed, self._is_resting, self._failures = trio.Event(), False, 0
+            unwanted = self._unwanted()
             try:
                 await self._run_pass()
             except _FAILURES as error:
@@ -182,15 +199,21 @@ class BucketWriter:
             self._record_success()
             self._is_resting = True
             with trio.move_on_after(self._limits.recheck_interval):
-                await self._changed.wait()
+                await self._wait_for_work(unwanted)
             await trio.sleep(self._limits.batch_delay)
+
+    async def _wait_for_work(self, unwanted: list[Mark]) -> None:
+        """Wait until the cache or the result of `_unwanted` has changed. No event announces a new rule."""
+        while not self._changed.is_set() and self._unwanted() == unwanted:
+            with trio.move_on_at(next_tick(self._limits.marks_interval)):
+                await self._changed.wait()
 
     async def _run_pass(self) -> None:
         """Upload the queue. Stop after a page in which anything has failed; the next pass resumes there."""
         await self._update_queue()
         await self._yield_to_builds()
         await self._check_bucket_id()
-        await self._remove_malware()
+        await self._remove_unwanted()
         for _ in range(1 if self._position is None else 2):  # A resumed pass wraps around.
             while page := await trio.to_thread.run_sync(self._queue.page, self._position, self._limits.page_size):
                 modules = (list(group) for _, group in itertools.groupby(page, lambda queued: queued.module.path))
@@ -201,7 +224,7 @@ class BucketWriter:
                     return
                 if len(page) == self._limits.page_size:  # A long queue may take hours to end.
                     self._record_success()
-                    await self._remove_malware()
+                    await self._remove_unwanted()
                     await self._yield_to_builds()
             self._position = None
         if self._checksums is not None:
@@ -238,20 +261,30 @@ class BucketWriter:
             if self._checksums is not None:
                 self._checksums.forget()
 
-    async def _remove_malware(self) -> None:
-        """Delete the versions that the upstream has withdrawn as malware. The next pass retries after a failure."""
+    def _unwanted(self) -> list[Mark]:
+        """Return the marks of the versions that must be deleted from the bucket."""
+        return [
+            mark
+            for mark in self._store.all_marks()
+            if mark.state is MarkState.MALWARE
+            or (mark.state is MarkState.REMOVED and self._store.rules.denial(mark.module) is not None)
+        ]
+
+    async def _remove_unwanted(self) -> None:
+        """Delete the unwanted versions. The next pass retries after a failure."""
         problem = None
-        for mark in self._store.all_marks():
-            if mark.state is MarkState.MALWARE and mark not in self._removed:
+        for mark in self._unwanted():
+            if mark not in self._removed:
                 try:
                     await self._files.remove(mark.module)
                 except SourceError as error:
                     self._errors += 1
-                    text = f"cannot delete the malware {mark.module}: {error.reason}"
+                    what = "malware" if mark.state is MarkState.MALWARE else "removed version"
+                    text = f"cannot delete the {what} {mark.module}: {error.reason}"
                     problem = str(Problem(text, "allow the credentials to delete objects, or delete its files"))
                 else:
                     # A copy in Go's module cache no longer counts as uploaded, in case the version is reinstated.
-                    await trio.to_thread.run_sync(self._queue.requeue, [mark.module])
+                    await trio.to_thread.run_sync(self._queue.forget, mark.module)
                     self._removed.add(mark)
         self._removal_problem = problem
 

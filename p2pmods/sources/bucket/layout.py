@@ -34,17 +34,19 @@ def hashes_prefix(module: ModuleVersion) -> str:
 
 
 def hash_key(key: FileKey, h1: str) -> str:
-    """Return the key of a file that is stored by hash. For an `.info`, `h1` is the hash of the version's go.mod.
-
-    No object has the key of an invalid hash.
-    """
+    """Return the key of a `.mod` or zip that is stored by hash. No object has the key of an invalid hash."""
     digest = h1_digest(h1) or b""
     return f"{hashes_prefix(key.module)}{digest.hex()}.{key.kind.value}"
 
 
+def unsigned_info_key(module: ModuleVersion) -> str:
+    """Return the key of the `.info` that goes with the files that are stored by hash."""
+    return f"{hashes_prefix(module)}version.info"
+
+
 def named_key(key: str) -> str:
-    """Turn a `hash_key` into the `file_key` of the same file. Any other key is returned as it is."""
-    return re.sub(r"/@h1/([^/]+)/[0-9a-f]+\.", r"/@v/\1.", key)
+    """Turn a key under `hashes_prefix` into the `file_key` of the same file. Any other key is returned as it is."""
+    return re.sub(r"/@h1/([^/]+)/\w+\.", r"/@v/\1.", key)
 
 
 def alias_key(key: str) -> str:

@@ -6,7 +6,7 @@ row is queued. So a file joins the queue in the transaction that caches it, and 
 for example when it gets a proof. There is no second journal that a crash could leave behind.
 
 An older release ignores the column, but would fail on one in the `pinned` table. So a pinned file is queued until
-`pinned_uploads` has a copy of its row. That copy outlives an eviction, and then says which member sent the file.
+`pinned_uploads` has a copy of its row. That copy outlives an eviction, so that the node can get the file back.
 
 A rebuilt index lacks both, which queues everything again. That costs no upload, because the uploader first looks at
 what the bucket has.
@@ -17,7 +17,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.go.gomod.module import FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.index.database import CREATE_PINNED_TABLE, decoding
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ _SET_UP: Final = (
 _SET_UP_PINNED: Final = (
     CREATE_PINNED_TABLE,
     """CREATE TABLE IF NOT EXISTS pinned_uploads (
-        path TEXT, version TEXT, kind TEXT, h1 TEXT, peer TEXT NOT NULL, at REAL, is_uploaded INTEGER NOT NULL,
+        path TEXT, version TEXT, kind TEXT, h1 TEXT, at REAL, is_uploaded INTEGER NOT NULL,
         PRIMARY KEY (path, version, kind, h1)
     ) WITHOUT ROWID""",
 )
@@ -52,12 +52,6 @@ _QUEUED: Final = (
     f" WHERE {_IS_QUEUED} AND (path, version) > (?2, ?3)"
     f" UNION SELECT path, version FROM {_PINNED} WHERE ?1 AND is_uploaded IS NULL AND (path, version) > (?2, ?3)"
 )
-# A file that has come back from the bucket keeps its earlier source.
-_FINISH_PINNED: Final = (
-    "INSERT INTO pinned_uploads VALUES (?, ?, ?, ?, ?, ?, ?) ON CONFLICT DO UPDATE"
-    " SET at = excluded.at, is_uploaded = excluded.is_uploaded,"
-    " peer = CASE WHEN excluded.peer IN (SELECT url FROM bucket) THEN peer ELSE excluded.peer END"
-)
 
 # One of a version's files: its kind and its `h1:` hash, which an `.info` lacks.
 FileContent = tuple[FileKind, str | None]
@@ -67,13 +61,13 @@ FileContent = tuple[FileKind, str | None]
 class QueuedVersion:
     """A version with queued files.
 
-    `rows` has the place and the checksum of each row in `files`. `pinned` has the source and the arrival time of
-    each pinned file.
+    `rows` has the place and the checksum of each row in `files`. `pinned` has the arrival time of each
+    pinned file.
     """
 
     module: ModuleVersion
     rows: tuple[tuple[FileContent, int, int], ...]
-    pinned: tuple[tuple[FileContent, str, float], ...]
+    pinned: tuple[tuple[FileContent, float], ...]
 
 
 class BucketQueue:
@@ -137,6 +131,17 @@ class BucketQueue:
         )
         return {(path, version): bool(done) for path, version, done in self._read(sql, (self.includes_unproven,))}
 
+    def uploaded_hashes(self, key: FileKey) -> set[str]:
+        """Return the hashes with which a pinned file has been uploaded, even if it was evicted since."""
+        sql = "SELECT h1 FROM pinned_uploads WHERE (path, version, kind) = (?, ?, ?) AND is_uploaded"
+        values = key.module.path, key.module.version, key.kind.value
+        return {h1 for (h1,) in self._read(sql, values)} if self.includes_unproven else set()
+
+    def forget(self, module: ModuleVersion) -> None:
+        """Record that the bucket no longer has the version."""
+        self.requeue([module])
+        self._write("DELETE FROM pinned_uploads WHERE path = ? AND version = ?", [(module.path, module.version)])
+
     def finish(self, versions: Sequence[tuple[QueuedVersion, Collection[FileContent]]]) -> None:
         """Dequeue versions, each with the files that are now in the bucket. Its other files were skipped.
 
@@ -149,11 +154,11 @@ class BucketQueue:
         ]
         self._write("UPDATE files SET in_bucket = ? WHERE (path, version, kind, place) = (?, ?, ?, ?)", values)
         pinned = [
-            (queued.module.path, queued.module.version, kind.value, h1, source, at, (kind, h1) in uploaded)
+            (queued.module.path, queued.module.version, kind.value, h1, at, (kind, h1) in uploaded)
             for queued, uploaded in versions
-            for (kind, h1), source, at in queued.pinned
+            for (kind, h1), at in queued.pinned
         ]
-        self._write(_FINISH_PINNED, pinned)
+        self._write("INSERT OR REPLACE INTO pinned_uploads VALUES (?, ?, ?, ?, ?, ?)", pinned)
 
     def requeue(self, modules: Iterable[ModuleVersion]) -> None:
         """Queue the cached files of `modules` again."""
@@ -187,11 +192,11 @@ class BucketQueue:
 def _read_version(connection: sqlite3.Connection, module: ModuleVersion) -> QueuedVersion:
     name = module.path, module.version
     rows = connection.execute("SELECT kind, h1, place, seal FROM files WHERE path = ? AND version = ?", name)
-    pinned = connection.execute("SELECT kind, h1, peer, at FROM pinned WHERE path = ? AND version = ?", name)
+    pinned = connection.execute("SELECT kind, h1, at FROM pinned WHERE path = ? AND version = ?", name)
     return QueuedVersion(
         module,
         tuple(((FileKind(kind), h1), place, seal) for kind, h1, place, seal in rows),
-        tuple(((FileKind(kind), h1), source, at) for kind, h1, source, at in pinned),
+        tuple(((FileKind(kind), h1), at) for kind, h1, at in pinned),
     )
 
 

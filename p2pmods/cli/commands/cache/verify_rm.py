@@ -98,6 +98,6 @@ def remove(names: Sequence[str], data: Path | None, *, as_json: bool) -> int:
         if report["missing"]:
             echo_err(f"hint: list a module's cached versions with `{suggest('why MODULE')}`")
         if bucket := report.get("bucket"):
-            echo(f"The bucket {printable(bucket)} is unchanged, and other nodes can still download from it.")
-            echo("hint: to block a version everywhere, add a `[[deny]]` rule to each node's config.toml")
+            echo(f"The bucket {printable(bucket)} keeps a version until its writer has both removed and denied it.")
+            echo("hint: to delete a version there, add a `[[deny]]` rule and run this command on the seed")
     return EXIT_FAILURE if report["missing"] else 0

@@ -209,7 +209,7 @@ async def test_status_why_verify_and_rm_work_without_a_running_node(sandbox: San
     bucket = (sandbox.home / "bucket").as_uri()
     removed = await sandbox.p2pmods("rm", str(GREET), P2PMODS_BUCKET=bucket)
     assert removed.status == 0
-    assert f"The bucket {bucket} is unchanged" in removed.out
+    assert f"The bucket {bucket} keeps a version" in removed.out
     assert json.loads((await sandbox.p2pmods("status", "--json")).out)["held"]["files"] == 0
 
 
