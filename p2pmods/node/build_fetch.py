@@ -134,6 +134,7 @@ def build_fetch(
         peers=peers,
         bucket=bucket_modules,
         private_bucket=private_bucket,
+        bucket_recovery=recovery,
         deltas=deltas,
         prover=ingest.prover,
         ingester=ingest.ingester,

@@ -121,6 +121,7 @@ def default_sources(search: Search) -> SourceTable:
     yield _source(search.upstream, is_fail_fast=True, head_start=search.limits.upstream_head_start)
     yield _source(search.providers, is_fail_fast=True)
     yield _source(search.neighbors)
+    yield _source(search.seeds, is_fail_fast=True)
     yield _source(search.spared_teammates, is_fail_fast=True)
     yield _source(search.bucket_as_last_resort)
 

@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.transfer.incoming_files import IncomingFile
     from p2pmods.proxy.fetch.bucket_modules import BucketModules
     from p2pmods.proxy.fetch.bucket_private_modules import BucketPrivateModules
+    from p2pmods.proxy.fetch.bucket_recovery import BucketRecovery
     from p2pmods.proxy.fetch.delta import DeltaDownload, Deltas
     from p2pmods.proxy.fetch.limits import SearchLimits
     from p2pmods.proxy.fetch.peers.client import PeerFetcher
@@ -92,6 +93,7 @@ class Sources:
     peers: Peers | None  # None if the settings turn off all meshes
     bucket: BucketModules | None = None
     private_bucket: BucketPrivateModules | None = None  # None without `bucket_private`
+    bucket_recovery: BucketRecovery | None = None
     deltas: Deltas | None = None  # None without `delta_downloads`
     prover: Prover
     ingester: Ingester
@@ -301,6 +303,8 @@ class Search:
         self, private_modules: PrivateModuleFetcher, mesh: Mesh, *, is_last_resort: bool
     ) -> SourceOutcome:
         local = self._sources.local_by_hash
+        if self._sources.bucket_recovery is not None:
+            await self._sources.bucket_recovery.restore_copies(self._key)
         try:
             return await private_modules.fetch_copy(mesh, self._key, local, is_last_resort=is_last_resort)
         except Refused as error:
@@ -359,12 +363,25 @@ class Search:
             return None
         if peers.private_modules.mesh_for(key.module.path) is not None:
             return await self.teammates(is_last_resort=True) or await self.team_copies(is_last_resort=True)
+        return await self._by_known_hash(peers.fetcher)
+
+    async def seeds(self) -> SourceOutcome:
+        """Request a zip by hash for a client without a go.sum. Seeds do not advertise the zips in their buckets."""
+        peers = self._directory_peers()
+        is_needed = self._is_zip and self._h1 is None and self.upstream_error is not None and has_waiting_client()
+        if not is_needed or peers is None or not any(mesh.holders.seeds() for mesh in peers.meshes()):
+            return None
+        return await self._by_known_hash(peers)
+
+    async def _by_known_hash(self, peers: PeerFetcher) -> SourceOutcome:
+        """Request a public file as a last resort, by its hash in go.sum or else in the checksum database."""
+        sources, key = self._sources, self._key
         records = [] if self._h1 else await sources.prover.expected_hashes(key, is_required=True)
         if (h1 := records[0].h1 if records else self._h1) is None:
             return None
         sources.block_check.start(key)
         is_down = sources.upstream.state.is_down
-        return await _from_peers(peers.fetcher.by_hash(key, h1, is_offline=is_down, is_last_resort=True))
+        return await _from_peers(peers.by_hash(key, h1, is_offline=is_down, is_last_resort=True))
 
     async def running_search(self) -> FetchResult | None:
         """Wait for a search for the same file that another client has started, for example one without a go.sum.

@@ -139,7 +139,7 @@ class BucketWriter:
             except _FAILURES:
                 failures += 1
             self._requeue(key.module)  # The pass reports a failure.
-            if failures >= self._limits.max_failures:
+            if failures >= self._limits.max_failures or (failures and self._problem is not None):
                 break
         return confirmed
 
