@@ -205,13 +205,17 @@ async def _verify(node: CommandTarget, request: ControlRequest) -> VerifyReport:
 
 @route("POST", "rm")
 async def _remove(node: CommandTarget, request: ControlRequest) -> RemovalReport:
-    """Remove and block module versions. Those that are not cached are reported as `missing` and not blocked."""
+    """Remove and block module versions. Those that are not cached are reported as `missing` and not blocked.
+
+    A denied version is always blocked, because it may be on its way here or in the bucket.
+    """
     report: RemovalReport = {"removed": [], "missing": []}
     local_files = node.commands.local_files
     for module in await request.body.modules():
-        is_removed = any(mark.state is MarkState.REMOVED for mark in node.commands.store.marks(module))
+        states = {mark.state for mark in node.commands.store.marks(module)}
+        is_known = MarkState.DENIED in states or await trio.to_thread.run_sync(local_files.has_version, module)
         has_files = await trio.to_thread.run_sync(local_files.has_in_data_directory, module)
-        if has_files or (not is_removed and await trio.to_thread.run_sync(local_files.has_version, module)):
+        if has_files or (is_known and MarkState.REMOVED not in states):
             await trio.to_thread.run_sync(node.commands.store.remove, module)
             report["removed"].append(str(module))
         else:
