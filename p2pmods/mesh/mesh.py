@@ -40,6 +40,7 @@ from p2pmods.protocol.membership.actions import Changed, ClonedIdentity, Event, 
 from p2pmods.protocol.membership.table import MemberState
 from p2pmods.protocol.transfer.messages import GetUnsigned
 from p2pmods.protocol.transfer.survey_messages import Survey
+from p2pmods.protocol.transfer.witness_messages import GetWitnesses
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -241,7 +242,7 @@ class Mesh:
 
     def outdated(self) -> set[str]:
         """Return the linked peers that need an upgrade. A team works without the optional requests."""
-        optional = {Survey, GetUnsigned, GetRoute}
+        optional = {Survey, GetUnsigned, GetWitnesses, GetRoute}
         return {node for node in self.links.linked() if self.links.outdated.get(node, set()) - optional}
 
     def suppliers(self) -> frozenset[str]:

@@ -14,11 +14,13 @@ import trio
 from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.base.concurrency.race import DEFAULT_HEAD_START
 from p2pmods.base.concurrency.supervision import open_tasks
-from p2pmods.base.errors import InvalidPath, InvalidVersion, MalformedData, PeerError
+from p2pmods.base.errors import InvalidPath, InvalidVersion, MalformedData, PeerError, PeerRefused
+from p2pmods.go.gomod.h1 import h1_digest, h1_text
 from p2pmods.go.gomod.paths import check_path
 from p2pmods.go.gomod.version_list import sort_versions
 from p2pmods.mesh.membership.fallback_peers import neighbors
 from p2pmods.protocol.transfer.messages import (
+    KINDS,
     MAX_VERSIONS,
     NOT_HELD,
     GetCopiedManifest,
@@ -30,12 +32,14 @@ from p2pmods.protocol.transfer.messages import (
     UnsignedReply,
     Versions,
 )
+from p2pmods.protocol.transfer.witness_messages import GetWitnesses, Witness, Witnesses
+from p2pmods.protocol.wire.events import Code
 from p2pmods.store.trust.manifest import open_manifest
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-    from p2pmods.go.gomod.module import ModuleVersion
+    from p2pmods.go.gomod.module import FileKey, ModuleVersion
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.search.holders import Holders
@@ -138,6 +142,7 @@ class TeamManifests:
         links.on(GetManifest, self._handle_request)
         links.on(GetCopiedManifest, self._handle_request)
         links.on(GetUnsigned, self._handle_request)
+        links.on(GetWitnesses, self._handle_request)
         links.on(ManifestConflict, self._handle_conflict)
 
     async def ask(
@@ -173,11 +178,35 @@ class TeamManifests:
         with lag_tolerant_timeout(EXTRA_MANIFESTS_TIMEOUT if has_enough else MANIFEST_TIMEOUT):
             await self._ask(GetUnsigned(module.path, module.version), on_answer)
 
+    async def ask_witnesses(self, node: str, key: FileKey, h1: str) -> list[Witness]:
+        """Return the valid statements that `node` has about a file, or none if it does not respond in time."""
+        if (digest := h1_digest(h1)) is None:
+            return []
+        request = GetWitnesses(key.module.path, key.module.version, KINDS.index(key.kind), digest)
+        with suppress(PeerError), lag_tolerant_timeout(QUERY_TIMEOUT):
+            try:
+                response = await self._request(node, request)
+            except PeerRefused as error:
+                return await self._ask_older_witness(node, key, h1) if error.code == Code.UNKNOWN else []
+            if isinstance(response, Witnesses):
+                return [witness for witness in response.witnesses if witness.is_signed_for(key, h1)]
+        return []
+
+    async def _ask_older_witness(self, node: str, key: FileKey, h1: str) -> list[Witness]:
+        """An older node makes no statements, so it is the witness of the content that it lists. Raises PeerError."""
+        response = await self._request(node, GetUnsigned(key.module.path, key.module.version))
+        is_listed = isinstance(response, UnsignedReply) and response.hashes(key.kind) == (h1,)
+        return [Witness(node)] if is_listed else []
+
+    async def _request(self, node: str, request: object) -> object:
+        response = await self._holders.request(node, request, deadline=trio.current_time() + MANIFEST_TIMEOUT)
+        await response.discard()
+        return response.message
+
     async def _ask(
         self, request: GetManifest | GetCopiedManifest | GetUnsigned, on_answer: Callable[[str, str, object], bool]
     ) -> None:
         """Pass the fields of each `Answer` to `on_answer`, which returns whether enough have arrived."""
-        deadline = trio.current_time() + MANIFEST_TIMEOUT
         has_enough = False
 
         def receive(node: str, via: str, response: object) -> None:
@@ -188,9 +217,7 @@ class TeamManifests:
 
         async def ask_one(node: str, done: trio.Event) -> None:
             with suppress(PeerError):
-                response = await self._holders.request(node, request, deadline=deadline)
-                await response.discard()
-                receive(node, node, response.message)
+                receive(node, node, await self._request(node, request))
             done.set()
 
         async with open_tasks() as tasks:
@@ -213,7 +240,7 @@ class TeamManifests:
                 nursery.start_soon(self._links.notify, node, notice)
 
     async def _handle_request(self, call: PeerRequest) -> None:
-        found: ManifestReply | UnsignedReply | None = None
+        found: ManifestReply | UnsignedReply | Witnesses | None = None
         try:
             module = call.message.module
         except (InvalidPath, InvalidVersion):
@@ -225,6 +252,8 @@ class TeamManifests:
         ):
             if isinstance(call.message, GetUnsigned):
                 found = await self._peer_files.describe_unsigned(module)
+            elif isinstance(call.message, GetWitnesses):
+                found = await self._peer_files.witnesses(call.message.key, h1_text(call.message.h1))
             else:
                 or_copy = isinstance(call.message, GetCopiedManifest)
                 found = await self._peer_files.signed_manifest(module, or_copy=or_copy)

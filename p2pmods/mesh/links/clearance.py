@@ -39,6 +39,7 @@ _OTHER_TEXT_BY_CLASS: Final = {
     "Identify": ("name",),
     "RouteStatus": ("via_git",),  # the team's own patterns
     "UnsignedReply": ("mod_hashes", "zip_hashes"),
+    "Witness": ("signer",),
 }
 
 _delegated_check: Final[ContextVar[Callable[[], bool] | None]] = ContextVar("delegated_check", default=None)

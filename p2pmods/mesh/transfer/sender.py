@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.protocol.transfer.limits import UploadLimits
     from p2pmods.protocol.transfer.messages import UnsignedReply
+    from p2pmods.protocol.transfer.witness_messages import Witnesses
 
 
 class OpenFile:
@@ -104,6 +105,9 @@ class FilesForPeers(Protocol):
 
     async def describe_unsigned(self, module: ModuleVersion) -> UnsignedReply | None:
         """Return the unsigned hashes and the `.info` of a private module version, or None if there are none."""
+
+    async def witnesses(self, key: FileKey, h1: str) -> Witnesses | None:
+        """Return the statements about where an unsigned private file came from, or None if there are none."""
 
     async def handle_conflict(self, peer: str, module: ModuleVersion, first: bytes, second: bytes) -> bool:
         """Handle `peer`'s report that two signed manifests conflict. Return whether to forward the report."""

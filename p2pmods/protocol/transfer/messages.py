@@ -213,6 +213,9 @@ class UnsignedReply:
     zip_hashes: tuple[str, ...] = attrs.field(validator=_check_hashes)
     info: bytes = attrs.field(validator=at_most(MAX_INFO))
 
+    def hashes(self, kind: FileKind) -> tuple[str, ...]:
+        return self.zip_hashes if kind is FileKind.ZIP else self.mod_hashes
+
 
 @message(88)
 class ManifestConflict(_ModuleFields):

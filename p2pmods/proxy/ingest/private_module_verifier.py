@@ -38,6 +38,7 @@ from p2pmods.base.errors import MalformedData, Refused
 from p2pmods.base.system.files import open_for_reading
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.base.util.listeners import Listeners
+from p2pmods.config.policy.marks import MarkState
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.store.files.file_proxy import synthesized_info
@@ -140,19 +141,25 @@ class ManifestVerifier:
             self._replies.pop(key, None)
 
     async def keep_for_copy(self, mesh: Mesh, key: FileKey, h1: str) -> None:
-        """Keep the trusted manifest that lists `h1` with a copy of the file, unless teammates disagree about it."""
+        """Keep the manifest that lists `h1` with a copy of the file, unless trusted teammates disagree about it.
+
+        A member's manifest that does not satisfy this node's `signers` is kept too, because it may satisfy those of
+        the next holder.
+        """
         accepted = self._files.read(key.module)
         if accepted is not None and accepted.manifest.h1(key.kind) is not None:  # It may list only the `.mod`.
             return
         kept = self._copies.read(key.module)
-        if kept is not None and kept.manifest.h1(key.kind) == h1:
+        if kept is not None and kept.manifest.h1(key.kind) == h1 and self._signers.accepts(kept):
             return
         replies = await self._query_teammates(mesh, key, report_conflicts=False, with_copies=True)
         trusted = list(filter(self._signers.accepts, replies))
         if any(signed.manifest.contradicts(other.manifest) for signed, other in combinations(trusted, 2)):
             await trio.to_thread.run_sync(self._copies.remove, key.module)
-        elif matching := [signed for signed in trusted if signed.manifest.h1(key.kind) == h1]:
-            await self._store(self._best(matching), self._copies)
+        elif matching := [signed for signed in trusted or replies if signed.manifest.h1(key.kind) == h1]:
+            best = self._best(matching)
+            if best != kept:
+                await self._store(best, self._copies)
 
     async def accept_copy(self, key: FileKey, h1: str) -> None:
         """Accept the manifest that was kept with a copy, because a build whose go.sum lists `h1` is using it."""
@@ -385,10 +392,13 @@ class ManifestVerifier:
         return best
 
     async def _store(self, manifest: SignedManifest, files: ManifestFiles | None = None) -> None:
+        files, module = files or self._files, manifest.manifest.module
         try:
-            await trio.to_thread.run_sync((files or self._files).save, manifest)
+            await trio.to_thread.run_sync(files.save, manifest)
         except OSError as error:
-            log.warning("failed to save a manifest", module=str(manifest.manifest.module), error=error.strerror)
+            log.warning("failed to save a manifest", module=str(module), error=error.strerror)
+        if any(mark.state is MarkState.REMOVED for mark in self._cache.marks(module)):  # `rm` has run meanwhile.
+            files.remove(module)
 
 
 def _short_ids(nodes: Iterable[str]) -> str:

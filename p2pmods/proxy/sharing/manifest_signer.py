@@ -20,7 +20,9 @@ from p2pmods.base.concurrency.singleflight import Singleflight
 from p2pmods.base.errors import MalformedData, StoreError
 from p2pmods.go.gomod.info import format_info, shared_info, synthesize_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.transfer.messages import ManifestReply
+from p2pmods.protocol.transfer.witness_messages import Witness
 from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.ingest.fetch_result import FetchFailed
 from p2pmods.proxy.ingest.private_module_verifier import mod_h1_from_zip
@@ -29,7 +31,7 @@ from p2pmods.store.trust.evidence import SourceKind
 from p2pmods.store.trust.manifest import Manifest, SignedManifest, sign_manifest
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -75,6 +77,11 @@ class ManifestSigner:
     async def manifest(self, module: ModuleVersion) -> SignedManifest | None:
         """Sign and return a manifest if this node got the version from its origin, or else return the stored one."""
         return await self._sign(module) or self._manifests.read(module)
+
+    def sign_witnesses(self, key: FileKey, h1: str, kept: Iterable[Witness], *, is_witness: bool) -> list[Witness]:
+        """Return the `kept` statements with signatures, after this node's own if it `is_witness`."""
+        own = [Witness(node_id(self._key()))] if is_witness else []
+        return [witness.signed(key, h1, self._key()) for witness in (*own, *kept)]
 
     def _start_signing(self, module: ModuleVersion) -> None:
         self._signing.start(module, partial(self._sign, module))

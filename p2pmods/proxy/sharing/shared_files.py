@@ -26,9 +26,16 @@ from p2pmods.protocol.transfer.messages import (
     MetadataFiles,
     UnsignedReply,
 )
+from p2pmods.protocol.transfer.witness_messages import Witnesses
 from p2pmods.protocol.wire.sumdb_messages import AskRecord, RecordBundle
 from p2pmods.proxy.fetch.cache_contents import listed_kind
-from p2pmods.proxy.fetch.peers.unsigned_versions import copied_hashes, copied_versions, is_in_manifest, own_hashes
+from p2pmods.proxy.fetch.peers.unsigned_versions import (
+    copied_hashes,
+    copied_versions,
+    is_in_manifest,
+    unwitnessed_hashes,
+    was_received,
+)
 from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.ingest.fetch_result import FetchFailed
 from p2pmods.store.files.file_proxy import synthesized_info
@@ -64,6 +71,7 @@ class SharedFiles:
     ) -> None:
         self.signed_manifest = manifest_signer.signed_manifest
         self.handle_conflict = manifest_signer.handle_conflict
+        self._sign_witnesses = manifest_signer.sign_witnesses
         self._store = store
         self._sumdb = sumdb
         self._policy = policy
@@ -107,32 +115,56 @@ class SharedFiles:
         """Return the hashes of a private version that no manifest lists, and its `.info`, or None without any."""
         if self._store.marks(module):
             return None
-        info, has_origin = b"", False
+        info = await self._private_info(module)
+        mod_hashes = await self._unsigned_hashes(FileKey(module, FileKind.MOD))
+        zip_hashes = await self._unsigned_hashes(FileKey(module, FileKind.ZIP))
+        return UnsignedReply(mod_hashes, zip_hashes, info) if mod_hashes or zip_hashes or info else None
+
+    async def witnesses(self, key: FileKey, h1: str) -> Witnesses | None:
+        """Return the statements about an unsigned file, unless this machine has a reason to doubt that content."""
+        is_excluded = self._store.marks(key) or is_in_manifest(self._store, key)
+        if is_excluded or any(other != h1 for other in await self._unsigned_hashes(key)):
+            return None
+        kept = await trio.to_thread.run_sync(self._store.witnesses.read, key, h1)
+        found = self._sign_witnesses(key, h1, kept or (), is_witness=await self._hash_from_git(key) == h1)
+        return Witnesses(tuple(found)) if found else None
+
+    async def _private_info(self, module: ModuleVersion) -> bytes:
+        """Return the `.info` for teammates, or no bytes if this machine has no real one."""
+        info = b""
         with suppress(FetchFailed, StoreError, MalformedData):
             data = await self._fetcher.read(module, FileKind.INFO, cached_only=True)
             if data != synthesized_info(module):
                 info = shared_info(data, with_origin=True)
-                has_origin = parse_info(data).origin is not None
-        mod_hashes = await self._unsigned_hashes(FileKey(module, FileKind.MOD), has_origin=has_origin)
-        zip_hashes = await self._unsigned_hashes(FileKey(module, FileKind.ZIP), has_origin=has_origin)
-        return UnsignedReply(mod_hashes, zip_hashes, info) if mod_hashes or zip_hashes or info else None
+        return info
 
-    async def _unsigned_hashes(self, key: FileKey, *, has_origin: bool) -> tuple[str, ...]:
-        """Return the hashes of the copies from teammates, and of the file that `go` has if it names an origin.
+    async def _hash_from_git(self, key: FileKey) -> str | None:
+        """Return the hash of the file that `go` has fetched from Git on this machine, if any.
+
+        An Origin in the `.info` is not enough, because a teammate's files reach Go's module cache with theirs.
+        """
+        with suppress(FetchFailed, StoreError, MalformedData):
+            has_origin = parse_info(await self._private_info(key.module)).origin is not None
+            if has_origin and (h1 := (await self._fetcher.get(FetchRequest(key, cached_only=True))).h1):
+                return None if await trio.to_thread.run_sync(was_received, self._store, key, h1) else h1
+        return None
+
+    async def _unsigned_hashes(self, key: FileKey) -> tuple[str, ...]:
+        """Return the hashes of the contents that have a trusted witness, which may be this node.
 
         If this machine has several contents, as after a tag has moved, the result shows that.
         """
         if is_in_manifest(self._store, key):
             return ()
         hashes: set[str] = set()
-        with suppress(FetchFailed, StoreError):
-            hashes = await trio.to_thread.run_sync(copied_hashes, self._store, self._policy, key)
-            if has_origin and (h1 := (await self._fetcher.get(FetchRequest(key, cached_only=True))).h1):
-                hashes.add(h1)
         with suppress(StoreError):
-            own = await trio.to_thread.run_sync(own_hashes, self._store, key, self._local_files.module_cache)
-            if len(hashes | own) > 1:
-                hashes |= own
+            hashes = await trio.to_thread.run_sync(copied_hashes, self._store, self._policy, key)
+            if (h1 := await self._hash_from_git(key)) is not None:
+                hashes.add(h1)
+            cache = self._local_files.module_cache
+            others = await trio.to_thread.run_sync(unwitnessed_hashes, self._store, self._policy, key, cache)
+            if len(hashes | others) > 1:
+                hashes |= others
         return tuple(sorted(hashes)[:MAX_UNSIGNED_HASHES])
 
     def is_personal(self, module: ModuleVersion) -> bool:

@@ -91,6 +91,8 @@ class WitnessFiles:
             entries[key.kind.value, h1] = _Entry(key.kind.value, h1, tuple(best))
             record = _Record(tuple(entries.values())[:_MAX_ENTRIES])
             fs.write_atomic(self.path(key.module), encode_part(record), scratch=self._tmp, is_synced=is_synced)
+        if is_synced:
+            fs.sync_directory(self._directory)
 
     def remove(self, module: ModuleVersion) -> None:
         with self._lock:

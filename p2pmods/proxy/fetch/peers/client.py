@@ -40,6 +40,7 @@ from p2pmods.protocol.directory.claimant import FetchFrom
 from p2pmods.proxy.fetch.cache_contents import listed_kind
 from p2pmods.proxy.fetch.peers.by_hash import MAX_WRONG_RESPONSES, receive_by_hash
 from p2pmods.proxy.fetch.peers.claimed_versions import select_claimed
+from p2pmods.proxy.fetch.peers.unsigned_versions import record_witnesses
 from p2pmods.proxy.ingest.ingester import Ingester, ingest_peer_metadata, ingest_peer_zip
 from p2pmods.proxy.ingest.spool import MAX_IN_MEMORY, Spool
 from p2pmods.proxy.ingest.streaming_gate_lookups import ProviderRecordRequest, StreamProver
@@ -109,8 +110,9 @@ class RelayFetcher:
         if self._disk_limiter.full_reason() is not None or not self._rate_limit.has_token(now=trio.current_time()):
             return
         accept = partial(self._ingest_pinned, key, h1)
-        if await receive_by_hash(self._ingester, mesh, key, h1, accept, allow_relay=False) is not None:
+        if (found := await receive_by_hash(self._ingester, mesh, key, h1, accept, allow_relay=False)) is not None:
             self._rate_limit.take(now=trio.current_time())
+            await record_witnesses(self._store, mesh, key, h1, found.provider)
 
     async def _ingest_pinned(self, key: FileKey, h1: str, spool: Spool, source: Source) -> FetchResult:
         result = await self._ingester.ingest_pinned(key, spool.content(), source, h1)

@@ -109,10 +109,17 @@ class PrivateModuleFetcher:
             return result
 
         receive = partial(receive_by_hash, self._ingester, mesh, key, h1, accept)
-        if is_found := await foreground.run_yielding(receive) is not None:
-            await self._manifests.keep_for_copy(mesh, key, h1)
-            await self.copy_info(mesh, key.module)
-        return is_found
+        if (found := await foreground.run_yielding(receive)) is None:
+            return False
+        await self._unsigned.record_sender(mesh, key, h1, found.provider)
+        await self.copy_evidence(mesh, key, h1)
+        await self.copy_info(mesh, key.module)
+        return True
+
+    async def copy_evidence(self, mesh: Mesh, key: FileKey, h1: str) -> None:
+        """Store the manifest of a copy, or else the statement of its witness, unless this machine has it."""
+        await self._manifests.keep_for_copy(mesh, key, h1)
+        await self._unsigned.find_witness(mesh, key, h1)
 
     async def copy_info(self, mesh: Mesh, module: ModuleVersion) -> FetchResult | None:
         """Store and return a teammate's `.info` for a version that is shared by hash, unless the store has one."""
@@ -159,9 +166,12 @@ class PrivateModuleFetcher:
         async def accept(spool: Spool, source: Source) -> FetchResult:
             return await self._ingester.ingest_pinned(key, spool.content(), source, h1)
 
-        return await local.find_pinned(key, h1) or await receive_by_hash(
-            self._ingester, mesh, key, h1, accept, is_last_resort=is_last_resort
-        )
+        if (found := await local.find_pinned(key, h1)) is not None:
+            return found
+        found = await receive_by_hash(self._ingester, mesh, key, h1, accept, is_last_resort=is_last_resort)
+        if found is not None:
+            await self._unsigned.record_sender(mesh, key, h1, found.provider)
+        return found
 
     async def _fetch(
         self, mesh: Mesh, request: FetchRequest, on_received: OnReceived, is_last_resort: bool
@@ -191,6 +201,8 @@ class PrivateModuleFetcher:
         )
         if found is not None and signed is not None:
             await self._manifests.record_from_teammate(key, signed.h1)
+        elif found is not None:
+            await self._unsigned.record_sender(mesh, key, wanted, found.provider)
         return found
 
     def record_origin_download(self, key: FileKey) -> None:

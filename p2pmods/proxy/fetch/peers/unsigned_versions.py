@@ -11,17 +11,22 @@ are weaker than a manifest, so `agreed_hash` applies these rules to files and ve
 - They count only if they all agree, and only if the settings would accept any one member's signature. A machine
   that has two contents of a version disagrees with itself.
 - They never count for a file that a manifest lists, even if its signer has been removed.
+- A copy counts only while the team trusts its *witness*, the member whose `go` fetched it from Git. Passing it on
+  adds no trust; see `protocol/transfer/witness_messages.py`.
 - They pin nothing. The file is stored under its hash, so the next command asks the origin again.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.base.concurrency.request_context import current_context
+from p2pmods.base.concurrency.waiting_clients import has_waiting_client
 from p2pmods.base.errors import Refused
 from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.go.gomod.info import is_placeholder_info
@@ -39,6 +44,7 @@ if TYPE_CHECKING:
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
     from p2pmods.store.trust.manifest import Manifest, Signers
+    from p2pmods.store.types import StoredFile
 
 INFO_TIMEOUT: Final = 2.0  # seconds for an `.info`; a member may have to hash a zip before it responds
 
@@ -71,7 +77,7 @@ class UnsignedVersions:
                 f"the team's copies of {key.module} are unsigned, but the `signers` setting requires signatures",
                 advice="copy its lines from a teammate's go.sum into yours, or get it from its Git host",
             )
-        hashes |= await trio.to_thread.run_sync(own_hashes, self._store, key)
+        hashes |= await trio.to_thread.run_sync(unwitnessed_hashes, self._store, mesh.policy, key)
         if len(hashes) > 1:
             if is_requested:
                 contents = [(h1, sorted(holders.get(h1, {OWN_CACHE}))) for h1 in sorted(hashes)]
@@ -94,12 +100,26 @@ class UnsignedVersions:
         holders = {h1: {OWN_CACHE} for h1 in copied}
 
         def on_reply(node: str, reply: UnsignedReply) -> bool:
-            for h1 in reply.zip_hashes if key.kind is FileKind.ZIP else reply.mod_hashes:
+            for h1 in reply.hashes(key.kind):
                 holders.setdefault(h1, set()).add(node)
             return bool(holders)
 
         await mesh.manifests.ask_unsigned(key.module, on_reply, has_enough=bool(holders))
         return holders
+
+    async def record_sender(self, mesh: Mesh, key: FileKey, h1: str, sender: str) -> None:
+        await record_witnesses(self._store, mesh, key, h1, sender)
+
+    async def find_witness(self, mesh: Mesh, key: FileKey, h1: str) -> None:
+        """Ask the members that list an unsigned copy's content for a statement, unless it has one that counts."""
+        is_found = partial(has_witness, self._store, mesh.policy, key, h1)
+        if is_found() or is_in_manifest(self._store, key):
+            return
+        holders = await self._holders_by_hash(mesh, key)
+        for holder in holders.get(h1, set()) - {OWN_CACHE}:
+            await record_witnesses(self._store, mesh, key, h1, holder)
+            if is_found():
+                return
 
     async def missing_info(self, mesh: Mesh, module: ModuleVersion) -> tuple[str, bytes] | None:
         """Return a trusted member's ID and its unverified `.info` with a commit time, unless the store has one."""
@@ -127,22 +147,57 @@ def is_in_manifest(store: Store, key: FileKey) -> bool:
     return any(signed is not None and signed.manifest.h1(key.kind) is not None for signed in found)
 
 
+async def record_witnesses(store: Store, mesh: Mesh, key: FileKey, h1: str, holder: str) -> None:
+    """Record that a pinned file is a teammate's, with the statements that the node `holder` has about it."""
+    if not mesh.policy.is_team_module(key.module.path):
+        return
+    found = await mesh.manifests.ask_witnesses(holder, key, h1)
+    is_synced = not has_waiting_client()  # A build does not wait for the disk.
+
+    def save() -> None:
+        with suppress(OSError):  # The copy then needs a go.sum hash until a later attempt succeeds.
+            store.witnesses.add(key, h1, found, mesh.policy.access.may_sign, is_synced=is_synced)
+        if store.marks(FileKey(key.module, FileKind.MOD)):  # The version was removed meanwhile.
+            store.witnesses.remove(key.module)
+
+    await trio.to_thread.run_sync(save)
+
+
+def has_witness(store: Store, policy: SharingPolicy, key: FileKey, h1: str) -> bool:
+    """Return whether this content came from a member that the team still trusts. Blocks briefly."""
+    return any(witness.counts(policy.access.may_sign) for witness in store.witnesses.read(key, h1) or ())
+
+
+def was_received(store: Store, key: FileKey, h1: str) -> bool:
+    """Return whether this content came from a peer, a bucket or a drive. Blocks."""
+    is_kept = any(file.h1 == h1 and file.source.kind.is_untrusted for file in _copies(store, key))
+    return is_kept or store.witnesses.read(key, h1) is not None
+
+
 def copied_hashes(store: Store, policy: SharingPolicy, key: FileKey) -> set[str]:
-    """Return the hashes under which members have sent the file to this machine. Blocks."""
-    copies = (file for file in store.pinned.files_for(key.module) if file.source.kind is SourceKind.PEER)
-    return {file.h1 for file in copies if file.key == key and file.h1 and policy.access.may_sign(file.source.id)}
+    """Return the hashes of this machine's copies of the file that have a trusted witness. Blocks."""
+    return {h1 for h1 in store.kept_hashes(key) if has_witness(store, policy, key, h1)}
 
 
-def own_hashes(store: Store, key: FileKey, module_cache: ModuleCache | None = None) -> set[str]:
-    """Return the hashes of the contents that this machine did not get from a peer. Blocks.
+def unwitnessed_hashes(
+    store: Store, policy: SharingPolicy, key: FileKey, module_cache: ModuleCache | None = None
+) -> set[str]:
+    """Return the hashes of the contents without a statement that are this machine's own or a member's. Blocks.
 
     Not all of them came from the origin, so they can contradict a copy, but do not count as one.
     """
-    files = (*store.rows_for(key), *store.pinned.files_for(key.module))
-    hashes = {file.h1 for file in files if file.key == key and file.source.kind is not SourceKind.PEER}
+    hashes = {
+        file.h1
+        for file in _copies(store, key)
+        if file.source.kind is not SourceKind.PEER or policy.access.may_sign(file.source.id)
+    }
     if module_cache is not None:
         hashes.add(module_cache.read_h1(key))
-    return {h1 for h1 in hashes if h1 is not None and h1_digest(h1) is not None}
+    return {h1 for h1 in hashes if h1 and h1_digest(h1) and not store.witnesses.read(key, h1)}
+
+
+def _copies(store: Store, key: FileKey) -> list[StoredFile]:
+    return [file for file in (*store.rows_for(key), *store.pinned.files_for(key.module)) if file.key == key]
 
 
 def copied_versions(store: Store, path: str) -> set[str]:
