@@ -139,6 +139,19 @@ class Copier:
                 nursery.start_soon(work)
         await self._fetcher.wait_committed()
 
+    async def complete(self, mesh: Mesh, key: FileKey, h1: str) -> None:
+        """Copy the missing metadata of a file that this machine has with the hash `h1`."""
+        await self._attempt(key.module, partial(self._complete, mesh, key, h1))
+        await self._fetcher.wait_committed({key.module.path})
+
+    async def _complete(self, mesh: Mesh, key: FileKey, h1: str) -> None:
+        if mesh.policy.is_team_module(key.module.path):
+            await self._private_modules.copy_evidence(mesh, key, h1)
+            await self._private_modules.copy_info(mesh, key.module)
+        elif mesh.policy.may_look_up(key.module.path):
+            copy = QueuedVersion(key.module, with_zip=True)
+            await self._copy_metadata(mesh, copy, await self._find_holders(mesh, copy))
+
     async def copy_own_zip(self, key: FileKey) -> None:
         """Copy a public zip of this machine's projects, if a peer on the LAN has it."""
         for mesh in directories(self._meshes(), key.module.path):
@@ -182,7 +195,7 @@ class Copier:
     async def _copy_private(self, mesh: Mesh, need: Need) -> None:
         """Store a private file under its hash, where it is evicted before those that local builds have used."""
         key, pinned, max_size = need.key, self._store.pinned, need.size * SIZE_TOLERANCE
-        if pinned.has(key, need.h1) or not mesh.policy.is_team_module(key.module.path):
+        if pinned.has(key, need.h1) or self._store.marks(key) or not mesh.policy.is_team_module(key.module.path):
             return
         if (problem := self._disk_limiter.full_reason(need.size)) is not None:
             raise StoreError(problem)
@@ -205,18 +218,19 @@ class Copier:
         missing = [key for key in copy.file_keys if not self._store.marks(key) and not self._is_cached(mesh, key)]
         if not missing:
             return
-        found = await mesh.lookups.locate_all(copy.file_keys)
-        holders = {
-            key: [holder for holder in candidates if self._is_usable_provider(mesh, holder)]
-            for key, candidates in found.items()
-        }
-        await self._copy_metadata(
-            mesh, copy, [holder.node for candidates in holders.values() for holder in candidates]
-        )
+        holders = await self._find_holders(mesh, copy)
+        await self._copy_metadata(mesh, copy, holders)
         for key in missing:
             if key.kind is FileKind.ZIP:
                 await self._copy_nearest_zip(mesh, key, holders.get(key, []), max_size)
                 self.zips_copied += 1
+
+    async def _find_holders(self, mesh: Mesh, copy: QueuedVersion) -> dict[FileKey, list[Provider]]:
+        found = await mesh.lookups.locate_all(copy.file_keys)
+        return {
+            key: [holder for holder in candidates if self._is_usable_provider(mesh, holder)]
+            for key, candidates in found.items()
+        }
 
     def _is_cached(self, mesh: Mesh, key: FileKey) -> bool:
         pending = self._fetcher.get_uncommitted(key) if key.kind is FileKind.ZIP else None
@@ -229,24 +243,46 @@ class Copier:
         is_avoided = mesh.bans.is_banned(holder.node) or mesh.teammates.is_spared(holder.node)
         return holder.node != mesh.node_id and not is_avoided and not is_over_vpn
 
-    async def _copy_metadata(self, mesh: Mesh, copy: QueuedVersion, nodes: Sequence[str]) -> None:
-        """Copy the `.mod`, the `.info` and the record that verifies all files of the version."""
+    async def _copy_metadata(self, mesh: Mesh, copy: QueuedVersion, holders: dict[FileKey, list[Provider]]) -> None:
+        """Copy the `.mod`, the `.info` and the record that verifies all files of the version.
+
+        A holder may lack any of them, so each comes from the first one that has it.
+        """
         mod, info = FileKey(copy.module, FileKind.MOD), FileKey(copy.module, FileKind.INFO)
-        if self._is_cached(mesh, mod) and self._sumdb.cached_proof(copy.module) is not None:
+        distinct = dict.fromkeys(holder.node for candidates in holders.values() for holder in candidates)
+        nodes = list(distinct)[: mesh.context.limits.download.max_providers]
+        ingest = partial(ingest_peer_metadata, self._ingester, self._sumdb, mesh, at=time.time())
+        found = None
+        if not self._is_cached(mesh, mod):
+            found = await mesh.lookups.first_metadata(mod, nodes, held_only=True)
+            if found is None and not copy.with_zip:  # Peers that have the zip may lack the `.mod`.
+                raise PeerError("", "no peer has its go.mod file")
+        if found is not None and not self._store.indexed_copies(mod):
+            if found[1].record is None:
+                await self._copy_record(mesh, copy.module, nodes)
+                await self._look_up(copy.module)
+            await ingest(mod, *found)
+        await self._copy_record(mesh, copy.module, nodes)
+        if self._store.indexed_copies(info) or self._sumdb.cached_proof(copy.module) is None:
             return
-        found = await mesh.lookups.first_metadata(
-            mod, list(dict.fromkeys(nodes))[: mesh.context.limits.download.max_providers], held_only=True
-        )
-        if found is None:
-            if copy.with_zip:  # Peers that have the zip may lack the `.mod`.
+        if found is None or found[1].files.info is None:
+            found = await mesh.lookups.first_metadata(info, nodes, held_only=True)
+        if found is not None:
+            await ingest(info, *found)
+
+    async def _copy_record(self, mesh: Mesh, module: ModuleVersion, nodes: Sequence[str]) -> None:
+        """Get a missing record from teammates, because the database may refuse the lookup of a vanished version."""
+        if mesh.policy.is_public:
+            return
+        for node in nodes:
+            try:
+                await self._sumdb.receive(module, None, node)
+            except PeerError as error:
+                mesh.sumdb_peers.ban(error)
+            except SourceError:
+                continue
+            else:
                 return
-            raise PeerError("", "no peer has its go.mod file")
-        if found[1].record is None:
-            await self._look_up(copy.module)
-        for key in (mod, info):
-            if not self._store.indexed_copies(key):
-                node, metadata = found
-                await ingest_peer_metadata(self._ingester, self._sumdb, mesh, key, node, metadata, at=time.time())
 
     async def _look_up(self, module: ModuleVersion) -> None:
         """Look up the record anonymously first, so that the ingester does not query this user's own upstreams."""
