@@ -27,11 +27,15 @@ from p2pmods.node.build_upstream import UpstreamParts, build_upstream
 from p2pmods.node.handle import Node
 from p2pmods.node.node_file import NodeFile, remove_node_file, write_node_file
 from p2pmods.node.status import StatusReporter
+from p2pmods.proxy.maintenance.eviction import UpstreamProbes
+from p2pmods.store.deletion_rule import Backup
 
 if TYPE_CHECKING:
     import socket
     from collections.abc import Sequence
     from contextlib import ExitStack
+
+    from p2pmods.proxy.maintenance.eviction import Confirm
 
 
 log = structlog.get_logger()
@@ -69,7 +73,13 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
     sumdb = build_sumdb(context, core, upstream, reader)
     # Two more: eviction spares what replication has copied, and a manifest must match the files just fetched.
     ingest: IngestParts = build_ingest(
-        context, core, upstream, sumdb, lambda: replication.demand(), lambda key: fetch.fetcher.get_uncommitted(key)
+        context,
+        core,
+        upstream,
+        sumdb,
+        lambda: replication.interest(),
+        lambda: _backups(core, upstream, replication, sharing),
+        lambda key: fetch.fetcher.get_uncommitted(key),
     )
     fetch: FetchParts = build_fetch(context, core, upstream, sumdb, ingest, reader)
     replication: ReplicationParts = build_replication(context, core, upstream, sumdb, ingest, fetch)
@@ -84,6 +94,19 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
         context, core, upstream, sumdb, ingest, fetch, sharing, control.go_sessions, api
     )
     return NodeParts(context, core, upstream, sumdb, ingest, fetch, replication, sharing, control, api)
+
+
+def _backups(
+    core: CoreParts, upstream: UpstreamParts, replication: ReplicationParts, sharing: SharingParts
+) -> dict[Backup, Confirm]:
+    """Return the ways in which this node can confirm that a file exists elsewhere."""
+    probes = UpstreamProbes(lambda: upstream.client, core.privacy.counts_as_public)
+    backups: dict[Backup, Confirm] = {Backup.UPSTREAM: probes.confirm}
+    if sharing.bucket_writer is not None:
+        backups[Backup.BUCKET] = sharing.bucket_writer.confirm
+    if replication.confirmations is not None:
+        backups[Backup.TEAM] = replication.confirmations.confirm
+    return backups
 
 
 async def serve(parts: NodeParts, listeners: Sequence[socket.socket], task_status: trio.TaskStatus[Node]) -> None:

@@ -18,6 +18,7 @@ from p2pmods.proxy.maintenance.disk_limit import DiskLimiter, limit_in_bytes
 from p2pmods.proxy.maintenance.tasks import Maintenance
 from p2pmods.sources.upstream.goproxy_list import UpstreamState
 from p2pmods.store.datadir.layout import Layout
+from p2pmods.store.deletion_rule import background_share
 from p2pmods.store.module_cache import ModuleCache
 
 if TYPE_CHECKING:
@@ -28,7 +29,8 @@ if TYPE_CHECKING:
     from p2pmods.node.build_sumdb import SumdbParts
     from p2pmods.node.build_upstream import UpstreamParts
     from p2pmods.proxy.ingest.fetch_result import FetchResult
-    from p2pmods.store.eviction_and_withdrawal import Demand
+    from p2pmods.proxy.maintenance.eviction import Confirm
+    from p2pmods.store.deletion_rule import Backup, Interest
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,7 +54,8 @@ def build_ingest(
     core: CoreParts,
     upstream: UpstreamParts,
     sumdb: SumdbParts,
-    demand: Callable[[], Mapping[str, Demand]],
+    interest: Callable[[], Interest],
+    backups: Callable[[], Mapping[Backup, Confirm]],
     get_uncommitted: Callable[[FileKey], FetchResult | None],
 ) -> IngestParts:
     """Build the write path of the store. This raises the process's limit on open files."""
@@ -79,8 +82,9 @@ def build_ingest(
         locate=core.swarms.commands.locate,
         wait_idle=prover.wait_idle,
         clock=time.time,
-        demand=demand,
-        bucket_zips=store.bucket_queue.zips if config.writes_to_bucket else None,
+        interest=interest,
+        backups=backups,
+        share=background_share(is_seed=config.seed),
         limits=limits.maintenance,
         module_cache=module_cache,
     )

@@ -5,6 +5,7 @@ delegates to these modules, which share state through `core.py`:
 
 - `commit.py` adds a file atomically.
 - `corruption_checks.py` detects files that have changed on disk.
+- `deletion_rule.py` decides which files may be deleted to free space.
 - `eviction_and_withdrawal.py` evicts zips and withdraws versions, and `free_space.py` detects low disk space.
 - `pinned.py` stores *pinned* files, which match a go.sum but have no checksum database proof.
 - `module_cache.py` reads and indexes Go's module cache.

@@ -1,9 +1,6 @@
 """Remove files from the store: evict zips to free space, and withdraw versions that must not be served.
 
-When the store grows past HIGH_WATER, zips are evicted in the order of `eviction_order` until it is down to LOW_WATER.
-A zip that is in use is never evicted: an overfull store only costs disk space, but removing a zip that a build needs
-can fail the build. An evicted zip is downloaded again like any cache miss. Zips that projects need are evicted only
-if they alone take too much space; see `select_needed`.
+`deletion_rule.py` decides what to evict. An evicted zip is downloaded again like any cache miss.
 
 A version that is removed, poisoned, blocked or withdrawn as malware gets a *mark*: a record that keeps it from being
 served or stored again until the mark is lifted.
@@ -14,8 +11,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from dataclasses import replace
-from enum import IntEnum
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import StoreError
 from p2pmods.config.policy.marks import Mark, MarkState
@@ -25,95 +21,10 @@ from p2pmods.store.index.recovery import LIFT_EVENTS, placeholder_row
 from p2pmods.store.types import RemoveReport, StoredFile, StoredZip
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Container, Iterable, Mapping
+    from collections.abc import Container
 
     from p2pmods.store.core import StoreCore
     from p2pmods.store.trust.file_verification import VerifiedFile
-
-
-HIGH_WATER: Final = 0.8  # fraction of the disk limit above which eviction starts
-# fraction of the disk limit at which eviction stops
-LOW_WATER: Final = 0.6
-TEAM_WATER: Final = 0.75  # fraction of the disk limit that needed zips may fill before those of teammates are evicted
-LAPTOP_SHARE: Final = 0.5  # fraction of the disk limit that a node other than a seed fills in the background
-
-
-class Demand(IntEnum):
-    """Who needs a zip. Zips with a lower demand are evicted first."""
-
-    REPOSITORY = 1  # another branch, release or module of a project's repository
-    USED = 2  # a member's recent `go` command
-    ANNOUNCED = 3  # a teammate's project for which this node has no room
-    KEPT_FOR_TEAM = 4
-    OWN = 5  # one of this machine's projects
-
-
-def is_above_high_water(used_bytes: int, limit: int) -> bool:
-    """Return whether a store of `used_bytes` is above the high-water mark for `limit`."""
-    return used_bytes > limit * HIGH_WATER
-
-
-def bytes_to_evict(used_bytes: int, limit: int) -> int:
-    """Return the number of bytes to evict to reach the low-water mark, or 0 if not above the high-water mark."""
-    return used_bytes - int(limit * LOW_WATER) if is_above_high_water(used_bytes, limit) else 0
-
-
-def eviction_order(zips: Iterable[StoredZip], *, now: float, in_use_duration: float) -> list[StoredZip]:
-    """Return the zips that may be evicted, best candidates first.
-
-    Zips that are also in the module cache come first. Within that group and within the rest, zips from version
-    control come last, because no mirror may have them. Ties go to the least recently used.
-
-    Zips used in the last `in_use_duration` seconds are left out. So are zips last used in the future, because the
-    clock may have been set back.
-    """
-    unused = [candidate for candidate in zips if now - candidate.last_used >= in_use_duration]
-    return sorted(
-        unused,
-        key=lambda candidate: (
-            not candidate.in_module_cache,
-            candidate.is_from_vcs,
-            candidate.last_used,
-            candidate.key,
-        ),
-    )
-
-
-def defer_last_copies(ordered: Iterable[StoredZip], elsewhere: Collection[FileKey]) -> list[StoredZip]:
-    """Move the zips that may be the last copy to the end: those in neither the module cache nor `elsewhere`."""
-    return sorted(ordered, key=lambda candidate: not (candidate.in_module_cache or candidate.key in elsewhere))
-
-
-def select_needed(
-    ordered: Iterable[StoredZip],
-    demand: Mapping[str, Demand],
-    elsewhere: Collection[FileKey],
-    *,
-    size: int,
-    own_size: int,
-) -> list[StoredZip]:
-    """Return the needed zips to evict: `size` bytes of teammates' projects, and `own_size` bytes of this machine's.
-
-    Zips that no project needs count as teammates' and go first, and then last copies go last. But a teammate's zip
-    always goes before this machine's own, because a teammate could otherwise push those out by announcing files that
-    nobody else has.
-    """
-    by_demand = defer_last_copies(sorted(ordered, key=lambda candidate: demand[str(candidate.key)]), elsewhere)
-    by_demand.sort(key=lambda candidate: min(demand[str(candidate.key)], Demand.ANNOUNCED))
-    own = [candidate for candidate in by_demand if demand[str(candidate.key)] is Demand.OWN]
-    others = [candidate for candidate in by_demand if demand[str(candidate.key)] is not Demand.OWN]
-    return select_by_size(others, size) + select_by_size(own, own_size)
-
-
-def select_by_size(ordered: Iterable[StoredZip], size: int) -> list[StoredZip]:
-    """Return the shortest prefix of `ordered` that totals at least `size` bytes, or all of it."""
-    chosen = []
-    for candidate in ordered:
-        if size <= 0:
-            break
-        chosen.append(candidate)
-        size -= candidate.size
-    return chosen
 
 
 class Evictor:
@@ -138,8 +49,6 @@ class Evictor:
             if row is None or not core.is_modules_dir_intact() or self._was_used_or_changed(candidate):
                 return 0
             cached = self._module_cache_copy(row)
-            if candidate.in_module_cache and cached is None:
-                return 0  # It was chosen because of its copy in the module cache, which is now gone or changed.
             try:
                 fs.unlink(row.path)
             except (FileNotFoundError, NotADirectoryError):

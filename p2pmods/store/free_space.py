@@ -32,13 +32,19 @@ def using_reserved_space() -> Iterator[None]:
 
 def is_low_on_space(directory: Path) -> bool:
     """Return whether the disk of `directory` has less free space than the reserve, or False if that is unknown."""
+    return missing_space(directory) > 0
+
+
+def missing_space(directory: Path) -> float:
+    """Return the bytes that the disk of `directory` lacks for its reserve, or 0 if that is unknown."""
     try:
         disk = disk_usage(directory)
-        if disk.free >= RESERVE:
-            return False
-        return disk.free < disk.total * DEDICATED_RESERVE_SHARE or not _has_own_file_system(directory)
+        reserve: float = RESERVE
+        if disk.free < RESERVE and _has_own_file_system(directory):
+            reserve = min(RESERVE, disk.total * DEDICATED_RESERVE_SHARE)
     except OSError:
-        return False
+        return 0
+    return max(reserve - disk.free, 0)
 
 
 def low_space_message(data: Path) -> str | None:

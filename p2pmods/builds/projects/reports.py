@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.direct_files import GoRoutes
     from p2pmods.builds.projects.follower import Follower
     from p2pmods.builds.projects.inventory import Inventory
+    from p2pmods.builds.projects.last_copies import LastCopies
     from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.builds.projects.used_files import UsedFiles
     from p2pmods.go.gomod.module import FileKey, ModuleVersion
@@ -47,6 +48,7 @@ class ProjectReports:
     follower: Follower
     used_files: UsedFiles
     inventory: Inventory
+    last_copies: LastCopies
     store: Store
     local_files: LocalFiles
     routes: GoRoutes

@@ -5,6 +5,7 @@ projects and copies the teammates' ones:
 
 - `exchange.py` gossips the members' catalogs, and `team.py` saves them.
 - `plan.py` works out what to announce and what to keep, using the rules in `p2pmods.protocol.replication`.
+- `team_needs.py` passes on the files of absent members, and `confirmations.py` asks who keeps a file.
 - `toolchains.py` chooses the Go toolchains that this machine would need for them, which `keeper.py` fetches.
 - `copier.py` downloads the files from peers. `seed_queue.py` gives it the extra files that peers ask a seed to copy.
 
@@ -12,6 +13,6 @@ projects and copies the teammates' ones:
 `cache_collector.py` stores those that `go` has fetched. `cache_observer.py` tells both what the caches have, and
 `cache_needs.py` what they should have.
 
-`extras.py` lists the files that are kept besides those of projects, and `private_copies.py` evicts private ones.
+`extras.py` lists the files that are kept besides those of projects.
 `gate.py` decides when any of this may run, and `teammates.py` when a missing file is worth another attempt.
 """

@@ -32,7 +32,7 @@ from p2pmods.go.gomod.semver import sort_key
 from p2pmods.protocol.replication.needs import Need
 from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
-from p2pmods.store.eviction_and_withdrawal import Demand
+from p2pmods.store.deletion_rule import Demand
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator

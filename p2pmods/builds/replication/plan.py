@@ -8,21 +8,25 @@ from functools import cache, cached_property, partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from p2pmods.builds.projects.last_copies import OWN_PUBLISHED
 from p2pmods.builds.replication.audience import Audience
+from p2pmods.builds.replication.team_needs import member_name, needs_to_pass_on, select_irreplaceable, sets_to_pass_on
 from p2pmods.go.gocmd.toolchain_selection import may_cause_switch
 from p2pmods.protocol.replication.catalogs import TEAM_QUOTA, ProjectSet, disk_space, keepers, within_quota
 from p2pmods.protocol.replication.go_lines import encode_go_lines
 from p2pmods.protocol.replication.messages import PUBLISHED, REPOSITORIES, USED
-from p2pmods.protocol.replication.needs import MAX_LINE, MAX_NEEDS, Need
+from p2pmods.protocol.replication.needs import MAX_NEEDS, Need
 from p2pmods.protocol.replication.placement import Candidate, choose, split
-from p2pmods.store.eviction_and_withdrawal import Demand
+from p2pmods.store.deletion_rule import Demand
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Container, Mapping, Sequence
+    from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
 
     from p2pmods.base.reports.projects import CopiesReport
     from p2pmods.builds.projects.follower import Follower
     from p2pmods.builds.projects.inventory import Inventory, KeptFile
+    from p2pmods.builds.projects.last_copies import LastCopies
+    from p2pmods.builds.projects.last_needs import LastNeeds
     from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.builds.replication.extras import Extras
     from p2pmods.builds.replication.toolchains import Toolchains
@@ -56,11 +60,24 @@ class TeamView:
     online: frozenset[str]
     is_team_module: Callable[[str], bool]
     spared: frozenset[str] = frozenset()  # the online members that supply builds, but no copies
+    key: str = ""  # its `team_key`
 
     @cached_property
     def holders(self) -> dict[bytes, set[str]]:
         """The members that claim to have each set completely, by the set's prefix."""
         return keepers(self.members, self.tag)
+
+    @cached_property
+    def named_before(self) -> frozenset[str]:
+        """The names of the files in this node's last catalog."""
+        summaries = self.members[self.node].announcement.sets if self.node in self.members else ()
+        return frozenset(need.name for summary in summaries for need in self.sets[summary.digest].needs)
+
+    def is_behind(self, name: bytes, item: ProjectSet) -> bool:
+        """Return whether a teammate announces all files of `item`, and more, under the ID `name`."""
+        others = (catalog.announcement for node, catalog in self.members.items() if node != self.node)
+        digests = {summary.digest for other in others for summary in other.sets if summary.id == name}
+        return any(set(item.needs) < set(self.sets[digest].needs) for digest in digests - {item.digest})
 
     def teammates_projects(self) -> list[tuple[str, ProjectSet]]:
         """Return the sets of the other members' projects, each with its member."""
@@ -109,9 +126,7 @@ class Plan:
     directory. `kept` and `skipped` count the teammates' projects.
 
     `demand` has the zips that the team needs, by name. `for_others` has the bytes that this node keeps only for
-    teammates, and `room` is what is left of its budget. `private` has the private files among them, the most
-    important first, each with a member that needs it. `partners` are the members that still take part in replication
-    with this node. `toolchains` are the zips to download for their projects.
+    teammates, and `room` is what is left of its budget. `toolchains` are the zips to download for their projects.
     """
 
     announced: dict[str, dict[bytes, ProjectSet]] = field(default_factory=dict)
@@ -120,8 +135,6 @@ class Plan:
     demand: dict[str, Demand] = field(default_factory=dict)
     for_others: Counter[Demand] = field(default_factory=Counter)
     room: float = 0
-    private: dict[Need, str] = field(default_factory=dict)
-    partners: set[str] = field(default_factory=set)
     copies: dict[str, TeamCopies] = field(default_factory=dict)
     toolchains: tuple[Need, ...] = ()
     kept: int = 0
@@ -149,6 +162,7 @@ class Planner:
     follower: Follower
     extras: Extras
     inventory: Inventory
+    last_copies: LastCopies
     store: Store
     sumdb: SumdbClient
     privacy: Privacy
@@ -168,12 +182,14 @@ class Planner:
             Demand.REPOSITORY: self.extras.of_repositories(),
         }
         announced = sum(len(item.needs) for team in teams for item in team.sets.values())
-        self.inventory.trim(sum(map(len, wanted.values())) + announced)
+        record = self.last_copies.record()
+        self.inventory.trim(sum(map(len, wanted.values())) + announced + len(record.needs))
         own = {demand: self.inventory.find(needs) for demand, needs in wanted.items()}
         files = {need: file for found in own.values() for need, file in found.items()}
+        own[Demand.PASSED_ON] = self.last_copies.irreplaceable(record.needs)
         audience = Audience(self.projects, self.privacy.shared)
         for team in teams:
-            sets = self._announce(plan, team, projects, audience, files) if team.role.announces else {}
+            sets = self._announce(plan, team, projects, audience, files, record) if team.role.announces else {}
             plan.announced[team.name] = sets
             plan.complete[team.name] = list(sets.values())
         self._place(plan, teams, own)
@@ -188,12 +204,13 @@ class Planner:
         projects: Sequence[tuple[KnownProject, Sequence[Need]]],
         audience: Audience,
         own: Mapping[Need, KeptFile],
+        record: LastNeeds,
     ) -> dict[bytes, ProjectSet]:
         entry_for = cache(partial(self._entry, team, own))
         is_included = cache(partial(audience.includes, team.name))
         shared = [(project, needs) for project, needs in projects if is_included(project.whole_location)]
         extras = {USED: self.extras.used(is_included), REPOSITORIES: self.extras.of_repositories(is_included)}
-        sets = {PUBLISHED: self._published(team)}
+        sets = self._irreplaceable_sets(team, record)
         partial_ids = set()
         for project, needs in shared:
             decide = cache(partial(self.privacy.for_project, project.settings.private))
@@ -208,7 +225,8 @@ class Planner:
             named = frozenset[Need]().union(*(item.needs for item in sets.values()))
             new = (entry for entry in map(entry_for, extra) if entry and entry.size and entry not in named)
             sets[name] = ProjectSet.of(islice(new, max_files))
-        sets = within_quota(sets)
+        resting = [project for project in self.projects.resting() if is_included(project.whole_location)]
+        sets = within_quota(sets | self._resting_sets(team, resting))
         self._count_copies(plan, team, [project for project, _ in shared], sets, partial_ids)
         return sets
 
@@ -240,27 +258,52 @@ class Planner:
     def _entry(self, team: TeamView, own: Mapping[Need, KeptFile], need: Need) -> Need | None:
         """Return the form in which the team may learn of a file, or None if it must stay unnamed.
 
-        A refused file is announced without a size, so that `why` can tell who still uses it.
+        A refused file is announced without a size, so that `why` can tell who still uses it. So is a file that this
+        machine has lost, or teammates would conclude that the project has moved on from it.
         """
         file, is_shared = own.get(need), bool(need.h1) and team.is_team_module(need.path)
         if not is_shared and not self.privacy.may_tell_peers(need.path):
             return None
         if file is not None and (is_shared or file.is_verified):
             return Need(need.name, need.h1 if is_shared else "", max(file.size, 1))
-        if self.inventory.is_refused(need.name) and (is_shared or self.sumdb.cached_proof(need.key.module)):
-            return Need(need.name, need.h1 if is_shared else "")
+        if is_shared:
+            return Need(need.name, need.h1)
+        if need.name in team.named_before:
+            return Need(need.name)
+        if self.inventory.is_refused(need.name) and self.sumdb.cached_proof(need.key.module):
+            return Need(need.name)
         return None
 
-    def _published(self, team: TeamView) -> ProjectSet:
-        """Return the private files that were published on this node, which may exist nowhere else."""
-        files = map(Need._make, self.store.file_rows.published_files())
-        return ProjectSet.of(
-            need
-            for need in files
-            if team.is_team_module(need.path)
-            and len(need.line) < MAX_LINE
-            and not self.inventory.is_refused(need.name)
-        )
+    def _irreplaceable_sets(self, team: TeamView, record: LastNeeds) -> dict[bytes, ProjectSet]:
+        """Return the set of the versions that were published here, and those that pass on other members' files."""
+        own = record.entries[OWN_PUBLISHED].needs if OWN_PUBLISHED in record.entries else ()
+        published = self._entries(team, (need for need in own if team.is_team_module(need.path)))
+        # The team has heard of these files, so they need no decision about their audience.
+        theirs = needs_to_pass_on(record, team.key, team.members, self.store.vanished.names())
+        kept = {name: [need for need in self._entries(team, needs) if need.size] for name, needs in theirs.items()}
+        kept[member_name(team.node)] = published[MAX_NEEDS:]
+        # While this node is still copying a set, each new file would otherwise change its catalog.
+        passed_on = {name: item for name, item in sets_to_pass_on(kept).items() if not team.is_behind(name, item)}
+        return {PUBLISHED: ProjectSet.of(published[:MAX_NEEDS]), **passed_on}
+
+    def _entries(self, team: TeamView, needs: Iterable[Need]) -> list[Need]:
+        """Return the `_entry` of each file that is not refused."""
+        allowed = [need for need in needs if not self.inventory.is_refused(need.name)]
+        found = self.inventory.find(allowed)
+        return [entry for need in allowed if (entry := self._entry(team, found, need))]
+
+    def _resting_sets(self, team: TeamView, projects: Sequence[KnownProject]) -> dict[bytes, ProjectSet]:
+        """Return the sets of resting projects. Only irreplaceable files have a size, so nobody copies the others."""
+        found = self.inventory.find({need for project in projects for need in project.needs()})
+        entry_for = cache(partial(self._entry, team, found))
+        decide = cache(self.privacy.for_project)
+        sets = {}
+        for project in projects:
+            allowed = (need for need in project.needs() if decide(project.settings.private, need.path).is_allowed)
+            entries = list(filter(None, map(entry_for, allowed)))
+            offered = set(select_irreplaceable(entries, self.store.vanished.names()))
+            sets[project.id] = ProjectSet.of(need if need in offered else need._replace(size=0) for need in entries)
+        return sets
 
     # Teammates' sets
 
@@ -269,16 +312,18 @@ class Planner:
         offers, here = self._find_offers(plan, [team for team in teams if team.role.keeps])
         plan.room = self.budget()
         counted: dict[str, Need] = {}
-        for demand in (Demand.KEPT_FOR_TEAM, Demand.USED, Demand.REPOSITORY):
-            files = own[Demand.OWN if demand is Demand.KEPT_FOR_TEAM else demand]
-            mine = {need.name: Need(need.name, size=file.size) for need, file in files.items()}
-            plan.room -= disk_space([need for name, need in mine.items() if name not in counted])
+        for demand in (Demand.OWN, Demand.PASSED_ON, Demand.KEPT_FOR_TEAM, Demand.USED, Demand.REPOSITORY):
+            mine = {need.name: Need(need.name, size=file.size) for need, file in own.get(demand, {}).items()}
+            present = disk_space([need for name, need in mine.items() if name not in counted])
+            plan.room -= present
             counted |= mine
             level = {item: offer for item, offer in offers.items() if offer.demand is demand}
             chosen = _choose(teams[0].node, level, counted, plan.room)
             added = {need.name: need for item in chosen for need in item.needs if need.name not in counted}
             plan.for_others[demand] = disk_space(added.values())
             plan.room -= plan.for_others[demand]
+            if demand is Demand.PASSED_ON:
+                plan.for_others[demand] += present
             counted |= added
             kept = {need.name for item in chosen for need in item.needs}.union(mine)
             plan.demand = {name: demand for name in kept if name.endswith(".zip")} | plan.demand
@@ -337,13 +382,13 @@ class Planner:
             plan.complete[team.name] += [item for item in team.sets.values() if missing.isdisjoint(item.needs)]
             wanted_in = {digest: wanted.intersection(item.needs) for digest, item in team.sets.items()}
             for node, catalog in team.members.items():
-                if team.role.announces and (catalog.announcement.platform or catalog.announcement.sets):
-                    plan.partners.add(node)
                 for summary in catalog.announcement.sets if node != team.node else ():
                     if needs := wanted_in[summary.digest]:
                         demand = _DEMANDS.get(summary.id, Demand.KEPT_FOR_TEAM)
                         if summary.id == PUBLISHED and self.is_seed:  # They may exist nowhere else.
                             demand = Demand.KEPT_FOR_TEAM
+                        if summary.passed_on_for:
+                            demand = Demand.PASSED_ON
                         offers[Candidate(node, summary.id, needs)] = _Offer(team, team.sets[summary.digest], demand)
         return offers, here
 
@@ -372,9 +417,6 @@ def _choose(
 def _add_jobs(plan: Plan, chosen: Mapping[Candidate, _Offer], here: set[Need]) -> None:
     jobs = {job.digest: job for job in plan.jobs}
     for candidate, (team, item, demand) in chosen.items():
-        for need in candidate.needs:
-            if need.h1:
-                plan.private.setdefault(need, candidate.node)
         if missing := candidate.needs - here:
             holders = {candidate.node, *team.holders.get(item.prefix, ())}  # The announcer may only lack a toolchain.
             online = team.online.intersection(holders) - team.spared

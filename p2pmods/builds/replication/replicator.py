@@ -16,7 +16,7 @@ from p2pmods.base.concurrency.supervision import open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import StoreError
 from p2pmods.builds.replication.plan import Plan, TeamView
-from p2pmods.builds.replication.private_copies import evict_private_copies
+from p2pmods.builds.replication.team_needs import TeamNeeds, team_key
 from p2pmods.go.gocmd.toolchain_selection import no_go
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.protocol.replication.catalogs import keepers
@@ -83,6 +83,7 @@ class Replicator:
         self._key = key
         self._limits = limits
         self._private_changes = 0
+        self._online: dict[str, frozenset[str]] = {}  # by team, as of the last plan
         self._attempts: dict[bytes, _Attempts] = {}
         planner.store.file_rows.on_change.append(self._on_rows_changed)
 
@@ -114,13 +115,14 @@ class Replicator:
             for team in self._teams()
         ]
         planner, hour = self._planner, time.time() // _REPLAN_INTERVAL
-        wishes = planner.projects.version, planner.extras.used_files.version
+        wishes = planner.projects.version, planner.extras.used_files.version, planner.store.vanished.names()
         local = wishes, planner.inventory.version, planner.privacy.state, self._private_changes
         return teams and (teams, local, hour, planner.toolchains and planner.toolchains.needs.state)
 
     async def _replan(self) -> None:
-        teams, projects, before = self._teams(), self._planner.projects, self.plan
+        teams, projects = self._teams(), self._planner.projects
         views = list(map(self._view, teams))
+        self._online = {view.name: view.online for view in views}
         used = {
             catalog.announcement.platform
             for view in views
@@ -139,7 +141,6 @@ class Replicator:
                 sets, complete = plan.announced[view.name], plan.complete[view.name]
                 team.catalogs.announce(self._key(), view.tag, platform[:32], sets, complete, now=time.time())
             team.is_outdated = False
-        await trio.to_thread.run_sync(evict_private_copies, self._planner, before, plan)
 
     def _view(self, team: Team) -> TeamView:
         mesh, catalogs = team.mesh, team.catalogs
@@ -153,6 +154,7 @@ class Replicator:
             online=mesh.suppliers(),
             is_team_module=mesh.policy.is_team_module,
             spared=mesh.spared(),
+            key=team_key(team.name, mesh.team_id),
         )
 
     async def copy(self) -> None:
@@ -193,6 +195,12 @@ class Replicator:
             if any(other.demand > job.demand and self._is_due(other) for other in self.plan.jobs):
                 return
             await self._copier.copy_needs(team.mesh, needs)
+
+    def known_teams(self) -> list[TeamNeeds]:
+        """Return a snapshot of each team. Thread-safe."""
+        return [
+            TeamNeeds.of(team, self._online.get(name, frozenset())) for name, team in self._exchange.teams.items()
+        ]
 
     def catalog_cursors(self) -> object:
         """Return a value that changes whenever a catalog does."""

@@ -7,7 +7,7 @@ import os
 import time
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote
@@ -21,6 +21,7 @@ from p2pmods.base.system.state_files import BrokenFile
 from p2pmods.builds.projects.direct_files import GoRoutes
 from p2pmods.builds.projects.follower import Follower
 from p2pmods.builds.projects.inventory import Inventory
+from p2pmods.builds.projects.last_copies import KnownTeam, LastCopies
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.projects.registry import Projects
 from p2pmods.builds.projects.reports import ProjectReports
@@ -136,11 +137,13 @@ class _DirectoryState:
         follower = Follower(projects, os.environ, ProjectLimits())
         used_files = UsedFiles(self.data, projects, None, time.time, ProjectLimits(), is_wanted=None)
         routes = GoRoutes(self.data, os.environ) if config is None else GoRoutes.to_node(config, os.environ)
+        inventory = Inventory(store)
+        last_copies = LastCopies(store, projects, inventory, cache(partial(self._read_teams, config)), saves=False)
         return StoreCommands(
             store,
             local_files,
             ProjectReports(
-                projects, follower, used_files, Inventory(store), store, local_files, routes, None, lambda: None
+                projects, follower, used_files, inventory, last_copies, store, local_files, routes, None, lambda: None
             ),
             privacy=None if config is None else Privacy(config, GoSettings(os.environ)),
             has_sumdb=config is not None and config.sumdb is not None,
@@ -159,6 +162,12 @@ class _DirectoryState:
         read_or_tolerate(read_joined_swarms, self.data)  # A node would go on without it, but most commands must not.
         config = load_settings({"data": str(self.data)}, show_notices=False)
         return StoppedSwarms(config, Privacy(config, GoSettings(os.environ)), self.tasks)
+
+    def _read_teams(self, config: Config | None) -> list[KnownTeam]:
+        from p2pmods.builds.replication.team_needs import TeamNeeds
+
+        teams = () if config is None else read_memberships(config).all_teams
+        return [TeamNeeds.read(self.data, team) for team in teams]
 
     def _open_upstream(self, config: Config) -> Upstream:
         """Return a client for the proxies in GOPROXY. The imports are late, because only `clean` needs them."""

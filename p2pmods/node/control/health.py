@@ -463,7 +463,14 @@ def _project_list(report: StatusReport) -> Iterator[Finding]:
 def _projects(report: StatusReport) -> Iterator[Finding]:
     if (projects := report.get("projects")) is None or (replication := projects["replication"]) is None:
         return
-    if replication["code"] == Code.NO_SPACE:
+    if replication.get("last_copy_bytes"):
+        text = "copying has stopped: the cache is full of modules that may exist nowhere else"
+        advice = (
+            f"raise the limit with `{suggest('config set disk_limit SIZE')}`, "
+            f"or delete a version that nobody needs with `{suggest('rm MODULE@VERSION')}`"
+        )
+        yield notice("projects", text, advice)
+    elif replication["code"] == Code.NO_SPACE:
         advice = (
             f"run `{suggest('clean')}`, raise the limit with `{suggest('config set disk_limit SIZE')}`, "
             f"or remove a project with `{suggest('projects remove DIR')}`"

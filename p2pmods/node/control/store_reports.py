@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.report import traffic_report
 from p2pmods.proxy.alarms.kinds import alarm_kind, alarm_subject
-from p2pmods.store.eviction_and_withdrawal import is_above_high_water
+from p2pmods.store.deletion_rule import is_above_high_water
 from p2pmods.store.trust.evidence import source_report
 from p2pmods.store.types import FileTraffic
 

@@ -7,17 +7,24 @@ from typing import Final
 import attrs
 
 from p2pmods.protocol.identity.key import NODE_ID_SIZE, SIGNATURE_SIZE
-from p2pmods.protocol.replication.needs import DIGEST_SIZE, MAX_NEEDS
+from p2pmods.protocol.replication.needs import DIGEST_SIZE, MAX_LINE, MAX_NEEDS
 from p2pmods.protocol.wire.codec import MAX_INT, at_most, between, message, part, size
 
 MAX_MEMBERS: Final = 1000  # catalogs of one team, so that a list of them fits in one message
 MAX_SETS: Final = 256  # sets in one catalog
 MAX_KEPT_SETS: Final = 4000  # sets that one catalog lists as complete
 ID_SIZE: Final = 8  # bytes in a project's ID, in an epoch, and in the prefix of a digest that marks a set as kept
-# The IDs of a member's sets that are not projects. An older node treats the last two like projects.
+# The IDs of a member's sets that are not projects. An older node treats all but the first like projects.
 PUBLISHED: Final = bytes(ID_SIZE)  # the private versions that it has published
 USED: Final = (1).to_bytes(ID_SIZE)  # the files that its `go` commands have used recently
 REPOSITORIES: Final = (2).to_bytes(ID_SIZE)  # the files for the rest of its projects' repositories
+_PASSED_ON: Final = bytes(3)  # the start of a `passed_on_id`
+MAX_CONFIRMED: Final = 64  # files in one ConfirmKept
+
+
+def passed_on_id(member: str, part: int) -> bytes:
+    """Return the ID of a set that passes on the files of a `member`, which is 4 bytes in hex. Parts start at 1."""
+    return _PASSED_ON + part.to_bytes() + bytes.fromhex(member)
 
 
 @part
@@ -30,7 +37,13 @@ class SetSummary:
 
     @property
     def is_project(self) -> bool:
-        return self.id not in (PUBLISHED, USED, REPOSITORIES)
+        return self.id not in (PUBLISHED, USED, REPOSITORIES) and not self.passed_on_for
+
+    @property
+    def passed_on_for(self) -> str:
+        """The member in a `passed_on_id`, or "" for any other set."""
+        part, member = self.id[len(_PASSED_ON)], self.id[len(_PASSED_ON) + 1 :]
+        return member.hex() if self.id.startswith(_PASSED_ON) and part else ""
 
 
 @part
@@ -121,3 +134,17 @@ class GetNeeds:
 @message(117)
 class SetFollows:
     """Response with a body: fingerprints, or one line for each file."""
+
+
+@message(118)
+class ConfirmKept:
+    """Request: which of these files, each a `Need.line` with its hash, do you keep? The response is KeptFiles."""
+
+    lines: bytes = attrs.field(validator=at_most(MAX_CONFIRMED * MAX_LINE))
+
+
+@message(119)
+class KeptFiles:
+    """Response: a bit for each file that the sender has just read back, and protects as a last copy."""
+
+    kept: bytes = attrs.field(validator=at_most(MAX_CONFIRMED // 8))

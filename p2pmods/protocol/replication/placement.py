@@ -70,7 +70,8 @@ def split(candidate: Candidate) -> list[Candidate]:
     """Split a set of unrelated files, so that the team can keep it even if no single machine has room for it."""
     parts: dict[int, set[Need]] = {}
     for need in candidate.needs:
-        parts.setdefault(zlib.crc32(need.path.encode()) % PARTS, set()).add(need)
+        unit = need.name.rpartition(".")[0] if need.h1 else need.path  # A private module may have many versions.
+        parts.setdefault(zlib.crc32(unit.encode()) % PARTS, set()).add(need)
     return [
         Candidate(candidate.node, candidate.id + number.to_bytes(), frozenset(needs))
         for number, needs in parts.items()

@@ -131,7 +131,7 @@ _KNOWN_NAMES: Final = re.compile(
     r"|index\..*|audit(\.old)?\.jsonl|\.?config\.toml(\.[0-9a-f]{16}|\.lock)?|\.?identity\.key(\.[0-9a-f]{16})?"
     r"|lock\.pid|service\.(log|starts)|replicate\.hinted"
     r"|\.?(build-cache|cache-history|go-private|names|node|off|private|projects|publish|seed|service|setup|swarms"
-    r"|unchecked|used)"
+    r"|last-needs|unchecked|used)"
     r"\.json(\.[0-9a-f]{16})?"
     r"|node\.([0-9]+|leaving)|\.?node\.copy(\.[0-9a-f]{16})?|[a-z-]+\.json\.damaged[0-9]*"
     r"|compiled\.sqlite(-journal)?|home|\.gitignore|peer\.port|\.?listen\.port(\.[0-9a-f]{16})?"

@@ -18,6 +18,7 @@ import pytest
 
 from p2pmods.builds.projects import follower
 from p2pmods.builds.projects.inventory import KeptFile
+from p2pmods.builds.projects.last_needs import LastNeeds
 from p2pmods.builds.projects.location import locate, module_paths
 from p2pmods.builds.projects.registry import BuildSettings, Needs, Projects
 from p2pmods.builds.projects.used_files import UsedFiles
@@ -90,10 +91,20 @@ class Laptop:
             shared=SharedPaths(swarms=self.teams), may_tell_peers=bool, for_project=lambda *_: PrivacyDecision()
         )
         inventory = SimpleNamespace(trim=bool, find=lambda needs: dict.fromkeys(needs, KeptFile(1, True)))
-        store = SimpleNamespace(file_rows=SimpleNamespace(published_files=list))
+        store = SimpleNamespace(vanished=SimpleNamespace(names=frozenset))
+        last_copies = SimpleNamespace(record=LastNeeds, irreplaceable=dict)
         extras = Extras(self.projects, self.used, privacy)
         planner = Planner(
-            self.projects, self.follower, extras, inventory, store, None, privacy, lambda: math.inf, False
+            self.projects,
+            self.follower,
+            extras,
+            inventory,
+            last_copies,
+            store,
+            None,
+            privacy,
+            lambda: math.inf,
+            False,
         )
         role = Role(announces=True, keeps=False)
         views = [

@@ -62,7 +62,7 @@ async def test_paths_that_the_team_does_not_share_are_not_copied(world, cluster,
     bob = await start(cluster, "bob", eve, no_sumdb="corp.example,other.example")
     await wait_kept(bob, WIDGET)
     plan = bob.node.commands.projects.team.plan
-    assert (plan.private, set(plan.demand)) == ({}, {f"{WIDGET}.zip"})
+    assert set(plan.demand) == {f"{WIDGET}.zip"}
 
 
 @pytest.mark.parametrize("module", [GADGET, LIB])

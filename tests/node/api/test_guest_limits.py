@@ -7,7 +7,8 @@ from p2pmods.config.values import DiskLimit
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node.api.limits import ApiLimits
 from p2pmods.proxy.fetch.prefetch import Prefetcher
-from p2pmods.proxy.maintenance.disk_limit import HIGH_WATER, DiskLimiter, evictable_zips
+from p2pmods.proxy.maintenance.disk_limit import HIGH_WATER, DiskLimiter
+from p2pmods.proxy.maintenance.eviction import evictable_zips
 from p2pmods.sources.upstream.errors import UpstreamNotFound
 from p2pmods.sources.upstream.vcs.client import VersionControl
 from simulations import upstream_faults as faults

@@ -19,10 +19,11 @@ from p2pmods.node import status as node_status
 from p2pmods.node.control import store_commands
 from p2pmods.proxy.fetch.cache_contents import LocalFiles
 from p2pmods.proxy.maintenance import disk_limit as disk_limiter
+from p2pmods.proxy.maintenance import eviction
 from p2pmods.proxy.maintenance.disk_limit import DiskLimiter, limit_in_bytes
 from p2pmods.proxy.maintenance.limits import MaintenanceLimits
 from p2pmods.store.counts import StoreCounts
-from p2pmods.store.eviction_and_withdrawal import TEAM_WATER, Demand
+from p2pmods.store.deletion_rule import TEAM_WATER, Backup, Demand, Interest
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from tests.builds.projects.samples import add_project
@@ -61,6 +62,9 @@ class LimitedStore:
         self.queries: list[list[FileKey]] = []
         self.idle_waits = 0
         self.demand: dict[str, Demand] = {}
+        self.needed: set[str] = set()
+        self.vanished: set[FileKey] = set()
+        self.probed: list[FileKey] = []
         self.disk_limiter = DiskLimiter(
             store,
             lambda: self.limit,
@@ -68,10 +72,15 @@ class LimitedStore:
             locate=self.locate,
             wait_idle=self.wait_idle,
             clock=lambda: self.now,
-            demand=lambda: self.demand,
-            bucket_zips=None,
+            interest=lambda: Interest(self.demand, self.needed, ()),
+            backups=lambda: {Backup.UPSTREAM: self.probe},
+            share=TEAM_WATER,
             limits=limits or MaintenanceLimits(),
         )
+
+    async def probe(self, files):
+        self.probed += [key for key, _ in files]
+        return {(key, h1) for key, h1 in files if not self.is_offline and key not in self.vanished}
 
     async def locate(self, keys: Iterable[FileKey]) -> set[FileKey]:
         self.queries.append(list(keys))
@@ -100,7 +109,7 @@ class LimitedStore:
     def limit_to_evict(self, zips: int) -> None:
         """Set the limit so that exactly this many zips must be evicted."""
         size = self.store.indexed_copies(zip_of(MODULES[0]))[0].size
-        self.limit = int((self.used_bytes - (zips - 0.2) * size) / 0.6)
+        self.limit = int((self.used_bytes - (zips - 0.2) * size) / (0.75 if self.is_offline else 0.6))
         assert self.used_bytes > 0.8 * self.limit, "too few to pass high water"
 
 
@@ -138,13 +147,9 @@ async def test_least_recently_used_zips_are_evicted_and_logged_once(
     assert limited.zips == [0, 4]
     assert limited.used_bytes <= 0.6 * (limited.limit or 0)
     [line] = lines
-    assert (line["files"], line["bytes"], line["held"], line["limit"]) == (
-        3,
-        used_bytes - limited.used_bytes,
-        used_bytes,
-        limited.limit,
-    )
-    assert "disk_limit" in line["event"]
+    assert (line["files"], line["bytes"]) == (3, used_bytes - limited.used_bytes)
+    assert line["reason"] == f"disk_limit: {used_bytes} of {limited.limit} bytes were in use"
+    assert limited.probed == [zip_of(module) for module in MODULES[1:4]]
     assert limited.queries == [], "the directory is not queried while the upstream is online"
     lines.clear()
     await limited.disk_limiter.check()
@@ -264,10 +269,10 @@ async def test_failure_to_evict_one_zip_does_not_stop_the_others(
 
     monkeypatch.setattr(limited.store, "evict", fail)
     limited.limit_to_evict(2)
-    lines = captured_log(monkeypatch, disk_limiter)
+    lines = captured_log(monkeypatch, eviction)
     await limited.disk_limiter.check()
     assert limited.zips == [0, 2, 3, 4]
-    assert [line.get("files") for line in lines] == [None, 1]
+    assert [line["error"] for line in lines] == ["in use"]
 
 
 async def test_failing_index_is_retried_with_backoff(
@@ -505,23 +510,8 @@ async def test_unneeded_zips_are_evicted_before_older_ones_that_projects_need(li
     assert limited.zips == [0, 1, 4]
 
 
-async def test_needed_zips_leave_in_the_order_of_demand_and_last_copies_last(limited: LimitedStore) -> None:
-    need(limited, Demand.OWN, Demand.KEPT_FOR_TEAM, Demand.KEPT_FOR_TEAM, Demand.ANNOUNCED, Demand.OWN)
-    limited.on_peers = {zip_of(MODULES[number]) for number in (0, 2, 3)}
-    size = limited.store.indexed_copies(zip_of(MODULES[0]))[0].size
-    remaining = []
-    for room in (4.5, 3.5, 2.5):
-        limited.limit = int(room * size / TEAM_WATER)
-        await limited.disk_limiter.check()
-        remaining.append(limited.zips)
-    limited.limit = int(1.5 * size)
-    await limited.disk_limiter.check()
-    assert [*remaining, limited.zips] == [[0, 1, 2, 4], [0, 1, 4], [0, 4], [4]]
-
-
-async def test_zips_that_no_project_needs_leave_first_even_if_they_are_last_copies(limited: LimitedStore) -> None:
+async def test_wanted_zips_leave_in_the_order_of_demand(limited: LimitedStore) -> None:
     need(limited, Demand.OWN, Demand.KEPT_FOR_TEAM, Demand.ANNOUNCED, Demand.USED, Demand.REPOSITORY)
-    limited.on_peers = {zip_of(MODULES[number]) for number in (0, 1, 2)}
     size = limited.store.indexed_copies(zip_of(MODULES[0]))[0].size
     remaining = []
     for room in (4.5, 3.5, 2.5):
@@ -529,6 +519,40 @@ async def test_zips_that_no_project_needs_leave_first_even_if_they_are_last_copi
         await limited.disk_limiter.check()
         remaining.append(limited.zips)
     assert remaining == [[0, 1, 2, 3], [0, 1, 2], [0, 1]]
+
+
+@pytest.mark.parametrize("is_offline", [False, True])
+async def test_needed_last_copies_stay_and_stop_the_copying(limited, monkeypatch, is_offline):
+    losses, warnings = captured_log(monkeypatch, eviction), captured_log(monkeypatch, disk_limiter)
+    limited.needed = {str(zip_of(module)) for module in MODULES[:4]}
+    limited.vanished = {zip_of(MODULES[number]) for number in (0, 1, 2, 4)}
+    limited.is_offline, limited.limit = is_offline, limited.used_bytes // 2
+    for _ in range(2):
+        await limited.disk_limiter.check()
+    assert limited.zips == ([0, 1, 2, 3] if is_offline else [0, 1, 2])
+    assert [line["module"] for line in losses] == [str(MODULES[4])]
+    assert sum("raise disk_limit" in line["event"] for line in warnings) == 1
+    assert limited.disk_limiter.full_reason() is not None
+
+
+@pytest.mark.limits(maintenance=MaintenanceLimits(evict_batch_size=1))
+async def test_last_copy_that_becomes_needed_during_eviction_is_kept(limited, monkeypatch):
+    async def check_out_old_commit():
+        if limited.zips == [1, 2, 3, 4]:
+            limited.needed = {str(zip_of(MODULES[1]))}
+
+    monkeypatch.setattr(limited.disk_limiter, "_wait_idle", check_out_old_commit)
+    limited.is_offline = True
+    limited.limit_to_evict(3)
+    await limited.disk_limiter.check()
+    assert limited.zips == [1, 3, 4]
+
+
+async def test_limit_holds_after_the_clock_was_set_back_a_year(limited):
+    limited.now -= 365 * 86400
+    limited.limit_to_evict(2)
+    await limited.disk_limiter.check()
+    assert limited.zips == [2, 3, 4]
 
 
 async def test_hard_link_is_not_evicted(limited: LimitedStore, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,180 @@
+"""Knows which files this machine must not lose, and who else has them."""
+
+from __future__ import annotations
+
+import threading
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, Protocol
+
+import structlog
+import trio
+
+from p2pmods.base.concurrency.backoff import FailureLog
+from p2pmods.base.concurrency.ticks import next_tick
+from p2pmods.base.errors import StoreError, describe_error
+from p2pmods.base.system.state_files import BrokenFile, DamagedFile, read_json
+from p2pmods.builds.projects.last_needs import MERGED, PUBLISHED, Entry, LastNeeds, Owner, Sighting, State
+from p2pmods.config.secret_files import write_private_json
+from p2pmods.protocol.replication.needs import MAX_NAME, Need
+from p2pmods.store.deletion_rule import Demand, Interest
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+
+    from p2pmods.base.concurrency.foreground import Foreground
+    from p2pmods.builds.projects.inventory import Inventory, KeptFile
+    from p2pmods.builds.projects.registry import Projects
+    from p2pmods.store.store import Store
+
+FILE_NAME: Final = "last-needs.json"
+MAX_FILE_SIZE: Final = 512 << 20  # bytes; room for a team that has used up its quota
+OWN_PUBLISHED: Final = Owner("", "", PUBLISHED)
+
+log = structlog.get_logger()
+
+
+class KnownTeam(Protocol):
+    """What the catalogs of a team say. See `TeamNeeds`."""
+
+    name: str
+
+    def add_to(self, sighting: Sighting) -> None: ...
+
+    def holders(self, needs: Collection[Need], *, only_online: bool) -> Mapping[Need, set[str]]: ...
+
+    def needs_in(self, record: LastNeeds) -> set[Need]: ...
+
+    def announced(self) -> set[str]: ...
+
+    def claimed_vanished(self) -> set[str]: ...
+
+
+class LastCopies:
+    """Keeps the `LastNeeds` up to date. Only a running node `saves` them.
+
+    The methods are thread-safe. They block, and raise StoreError if the record or the index cannot be read.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        projects: Projects,
+        inventory: Inventory,
+        teams: Callable[[], Sequence[KnownTeam]],
+        *,
+        saves: bool,
+    ) -> None:
+        self.teams = teams
+        self._store = store
+        self._projects = projects
+        self._inventory = inventory
+        self._saves = saves
+        self._lock = threading.Lock()
+        self._record: LastNeeds | None = None
+        self._saved: LastNeeds | None = None
+        self._save_log = FailureLog("failed to save what the projects need; will retry")
+
+    async def run(self, foreground: Foreground, interval: float) -> None:
+        """Record each change of this machine's projects, before they can be forgotten. Runs until canceled."""
+        recorded = None
+        while True:
+            await trio.sleep_until(next_tick(interval))
+            if recorded != self._projects.version:
+                await foreground.wait_idle()
+                recorded = self._projects.version
+                with suppress(StoreError):  # Eviction reports it.
+                    await trio.to_thread.run_sync(self.record)
+
+    def record(self) -> LastNeeds:
+        """Return the record, including all that the node can see now."""
+        with self._lock:
+            before = self._record or self._read()
+            self._record = before.after(self._look(), self._inventory.find)
+            if self._saves and self._record is not self._saved:
+                self._save(self._record)
+            return self._record
+
+    def needed(self) -> frozenset[Need]:
+        """Return the published files, and those that a project needed when it was last seen."""
+        return self.record().needs
+
+    def claimed_vanished(self) -> frozenset[str]:
+        """Return the names of the public zips that teammates pass on, which says that they have vanished."""
+        return frozenset[str]().union(*(team.claimed_vanished() for team in self.teams()))
+
+    def interest(self, team_demand: Mapping[str, Demand]) -> Interest:
+        """Return what the deletion rule must know about the projects. `team_demand` is `Plan.demand`."""
+        projects, record = self._projects.all(), self.record()
+        own = {need.name: Demand.OWN for project in projects for need in project.needs(self._projects.platforms)}
+        rest = {need.name: Demand.REPOSITORY for project in projects for need in project.rest}
+        return Interest({**rest, **team_demand, **own}, record.names, frozenset(record.former))
+
+    def irreplaceable(self, needs: Iterable[Need]) -> dict[Need, KeptFile]:
+        """Return those private or vanished files that are in the data directory."""
+        vanished = self._store.vanished.names()
+        found = self._inventory.find([need for need in needs if need.h1 or need.name in vanished])
+        return {need: file for need, file in found.items() if need.name in vanished or not file.is_verified}
+
+    def other_holders(self, needs: Collection[Need], *, only_online: bool = False) -> dict[Need, set[str]]:
+        """Return the other members whose catalogs say that they have each file."""
+        found = {need: set[str]() for need in needs}
+        for team in self.teams() if needs else ():
+            for need, members in team.holders(needs, only_online=only_online).items():
+                found[need] |= members
+        return found
+
+    def only_here(self, team: str | None = None) -> list[Need]:
+        """Return the needed zips that may be lost with this machine, or only those that a `team` knows of.
+
+        A running node counts only the members that are online, because the others may have gone for good.
+        """
+        record = self.record()
+        needs = record.needs
+        if team is not None:
+            needs = frozenset[Need]().union(*(known.needs_in(record) for known in self.teams() if known.name == team))
+        zips = self.irreplaceable(need for need in needs if need.is_zip)
+        holders = self.other_holders(zips, only_online=True)
+        alone = {need.name: need._replace(size=file.size) for need, file in zips.items() if not holders[need]}
+        return sorted(alone.values())
+
+    def _look(self) -> Sighting:
+        sighting = Sighting()
+        for project in self._projects.known():
+            for part, needs in (("listed", project.listed), ("fetched", project.fetched), ("rest", project.rest)):
+                owner = Owner("", "", f"{part} {project.directory}")
+                sighting.needs[owner] = needs
+                if project.problem:
+                    sighting.incomplete.add(owner)
+        sighting.needs[OWN_PUBLISHED] = _encodable(map(Need._make, self._store.file_rows.published_files()))
+        sighting.incomplete.add(OWN_PUBLISHED)  # The index does not list a file that was damaged.
+        for team in self.teams():
+            team.add_to(sighting)
+        return sighting
+
+    def _read(self) -> LastNeeds:
+        try:
+            self._saved = read_json(self._store.data / FILE_NAME, MAX_FILE_SIZE, LastNeeds.from_json) or LastNeeds()
+        except DamagedFile as error:
+            log.warning("all cached modules now count as needed by a project", reason=str(error))
+            return self._everything()
+        except BrokenFile as error:
+            raise StoreError(str(error)) from error
+        return self._saved
+
+    def _everything(self) -> LastNeeds:
+        """Return the record to assume if the real one is lost."""
+        stored = (file for page in self._store.pages() for file in page)
+        needs = (Need(str(file.key), file.h1) for file in (*stored, *self._store.pinned.all_files()) if file.h1)
+        return LastNeeds({Owner("", "", MERGED): Entry(_encodable(needs), State.WITHDRAWN)})
+
+    def _save(self, record: LastNeeds) -> None:
+        try:
+            write_private_json(self._store.data / FILE_NAME, record.to_json())
+        except OSError as error:
+            self._save_log.failed(describe_error(error))
+        else:
+            self._saved = record
+
+
+def _encodable(needs: Iterable[Need]) -> tuple[Need, ...]:
+    return tuple(need for need in needs if len(need.name) < MAX_NAME)

@@ -1,0 +1,161 @@
+"""Translates between a team's catalogs and the record of last needs, in both directions.
+
+A member's catalog expires, so whoever has its irreplaceable files *passes them on*: it announces them in a set whose
+ID names that member. The name lets the member take them back, so that holders do not keep each other's copies alive
+after its projects have moved on.
+"""
+
+from __future__ import annotations
+
+import copy
+import hashlib
+from collections import defaultdict
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.builds.projects import last_needs
+from p2pmods.builds.projects.last_needs import ANY_MEMBER, INHERITED, Owner, State
+from p2pmods.builds.replication.team import read_catalogs
+from p2pmods.protocol.identity.swarm import Swarm
+from p2pmods.protocol.replication.catalogs import ProjectSet, keepers
+from p2pmods.protocol.replication.messages import PUBLISHED, USED, passed_on_id
+from p2pmods.protocol.replication.needs import MAX_NEEDS, Need
+from p2pmods.store.datadir.identity_file import saved_node_id
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Mapping
+    from pathlib import Path
+
+    from p2pmods.builds.projects.last_needs import LastNeeds, Sighting
+    from p2pmods.builds.replication.team import Team
+    from p2pmods.config.joined_swarms import PrivateSwarm
+    from p2pmods.protocol.replication.catalogs import Catalogs
+    from p2pmods.protocol.replication.messages import Catalog
+
+MAX_NAMED_MEMBERS: Final = 16  # whose files are passed on in separate sets; those of earlier members share one
+
+
+def member_name(node: str) -> str:
+    """Return the short name under which the files of the member `node` are recorded and passed on."""
+    return hashlib.sha256(node.encode()).hexdigest()[: len(ANY_MEMBER)]
+
+
+def team_key(name: str, team_id: bytes) -> str:
+    """Return a name for a team that differs from that of an earlier team with the same `name`."""
+    return f"{name}:{team_id.hex()}"
+
+
+def present_members(members: Mapping[str, Catalog]) -> set[str]:
+    """Return the names of the members that take part in replication. An empty catalog says that one has stopped."""
+    return {
+        member_name(node) for node, item in members.items() if item.announcement.platform or item.announcement.sets
+    }
+
+
+class TeamNeeds:
+    """A snapshot of a team's catalogs on the member `node`. `online` is None if no node is running."""
+
+    def __init__(
+        self, swarm: Swarm, team_id: bytes, node: str, catalogs: Catalogs, online: frozenset[str] | None
+    ) -> None:
+        self.name = swarm.name
+        self.key = team_key(swarm.name, team_id)
+        self._tag = swarm.discovery_tag
+        self._node = node
+        self._catalogs = copy.copy(catalogs)
+        self._online = online
+
+    @classmethod
+    def of(cls, team: Team, online: frozenset[str]) -> TeamNeeds:
+        return cls(team.mesh.swarm, team.mesh.team_id, team.mesh.node_id, team.catalogs, online)
+
+    @classmethod
+    def read(cls, data: Path, team: PrivateSwarm) -> TeamNeeds:
+        """Return the saved catalogs. Blocks."""
+        swarm = Swarm(team.name, team.secret)
+        return cls(swarm, team.team_id, saved_node_id(data) or "", read_catalogs(data, swarm), None)
+
+    def add_to(self, sighting: Sighting) -> None:
+        """Add the teammates' projects to `sighting`."""
+        catalogs = self._catalogs
+        sighting.teams.add(self.key)
+        sighting.present.update((self.key, member) for member in present_members(catalogs.members))
+        sets = {**catalogs.expired_sets, **catalogs.sets}
+        for node, catalog in {**catalogs.expired, **catalogs.members}.items():
+            member = member_name(node)
+            for summary in catalog.announcement.sets if node != self._node else ():
+                needs = sets[summary.digest].needs
+                if summary.passed_on_for and summary.passed_on_for != member:
+                    owner = Owner(self.key, summary.passed_on_for, INHERITED)
+                    sighting.passed_on.setdefault(owner, set()).update(needs)
+                elif summary.id != USED:
+                    is_published = summary.id == PUBLISHED or summary.passed_on_for == member
+                    owner = Owner(self.key, member, last_needs.PUBLISHED if is_published else summary.id.hex())
+                    sighting.needs[owner] = sighting.needs.get(owner, ()) + needs
+
+    def holders(self, needs: Collection[Need], *, only_online: bool) -> dict[Need, set[str]]:
+        """Return the other members that announce or keep each file."""
+        members = self._catalogs.members
+        by_set = keepers(members, self._tag)
+        for node, catalog in members.items():
+            for summary in catalog.announcement.sets if catalog.announcement.tag == self._tag else ():
+                by_set.setdefault(self._catalogs.sets[summary.digest].prefix, set()).add(node)
+        names = {need.name for need in needs}
+        by_file: dict[tuple[str, str], set[str]] = defaultdict(set)
+        for item in self._catalogs.sets.values():
+            for need in item.needs:
+                if need.size and need.name in names:
+                    by_file[need.name, need.h1].update(by_set.get(item.prefix, ()))
+        counted = set(self._online if only_online and self._online is not None else members) - {self._node}
+        # A public file is announced without its hash.
+        return {need: (by_file[need.name, need.h1] | by_file[need.name, ""]) & counted for need in needs}
+
+    def announced(self) -> set[str]:
+        """Return the names of the files of which any member wants copies."""
+        return {need.name for item in self._catalogs.sets.values() for need in item.needs if need.size}
+
+    def claimed_vanished(self) -> set[str]:
+        summaries = (summary for item in self._catalogs.members.values() for summary in item.announcement.sets)
+        sets = {self._catalogs.sets[summary.digest] for summary in summaries if summary.passed_on_for}
+        return {need.name for item in sets for need in item.needs if need.is_zip and not need.h1}
+
+    def needs_in(self, record: LastNeeds) -> set[Need]:
+        """Return the needs of the teammates' projects, and those of this machine's that the team knows of."""
+        announced = self.announced()
+        theirs = (entry.needs for owner, entry in record.entries.items() if owner.team == self.key)
+        return {need for need in record.needs if need.name in announced}.union(*theirs)
+
+
+def needs_to_pass_on(
+    record: LastNeeds, team: str, members: Mapping[str, Catalog], vanished: Collection[str]
+) -> dict[str, set[Need]]:
+    """Return the irreplaceable files that each member no longer offers itself. `team` is a `team_key`."""
+    present = present_members(members)
+    found: dict[str, set[Need]] = {}
+    for owner, (needs, state) in record.entries.items():
+        if owner.team == team and state is not State.WITHDRAWN:
+            chosen = needs if owner.project == INHERITED else select_irreplaceable(needs, vanished)
+            if unoffered := [need for need in chosen if owner.member not in present or not need.size]:
+                found.setdefault(owner.member, set()).update(unoffered)
+    return found
+
+
+def select_irreplaceable(needs: Iterable[Need], vanished: Collection[str]) -> list[Need]:
+    """Return the announced files that are private or `vanished`, with every go.mod of a vanished zip's module."""
+    if not vanished:
+        return [need for need in needs if need.h1]
+    paths = {Need(name).path for name in vanished}
+    return [need for need in needs if need.h1 or (need.name in vanished if need.is_zip else need.path in paths)]
+
+
+def sets_to_pass_on(needs: Mapping[str, Collection[Need]]) -> dict[bytes, ProjectSet]:
+    """Return the sets, by ID, that announce these files of each member. The earliest members come first."""
+    by_member = {member: set(files) for member, files in needs.items() if files}
+    named = [member for member in by_member if member != ANY_MEMBER]
+    for member in named[:-MAX_NAMED_MEMBERS]:
+        by_member.setdefault(ANY_MEMBER, set()).update(by_member.pop(member))
+    sets = {}
+    for member, files in by_member.items():
+        ordered = sorted(files)
+        for part, start in enumerate(range(0, len(ordered), MAX_NEEDS), 1):
+            sets[passed_on_id(member, part)] = ProjectSet.of(ordered[start : start + MAX_NEEDS])
+    return sets

@@ -1,0 +1,206 @@
+"""Applies the deletion rule: lists the files, has their other copies confirmed, and deletes them.
+
+A confirmation costs a request. So the rule is first told the best that each file can hope for, and only the files
+that it chooses are confirmed. It chooses again until all of those are.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import structlog
+import trio
+
+from p2pmods.base.concurrency.request_context import fail_fast
+from p2pmods.base.concurrency.supervision import stop_if_cancelled
+from p2pmods.base.errors import StoreError
+from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.sources.upstream.blocked_versions import Availability
+from p2pmods.sources.upstream.errors import PolicyRefusal
+from p2pmods.store.deletion_rule import Backup, Candidate, Demand, Worth, choose_deletions
+from p2pmods.store.trust.evidence import SourceKind
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+
+    from p2pmods.sources.upstream.goproxy_list import Upstream
+    from p2pmods.store.deletion_rule import Interest, Shortage
+    from p2pmods.store.store import Store
+    from p2pmods.store.types import StoredFile, StoredZip
+
+    # Returns those of some files, each with its hash, that one kind of backup has now.
+    Confirm = Callable[[Sequence[tuple[FileKey, str]]], Awaitable[Collection[tuple[FileKey, str]]]]
+
+MAX_PROBES: Final = 8  # concurrent requests; this many failures in a row also count as an outage
+CONNECT_TIMEOUT: Final = 3.5  # seconds for each step of connecting to the upstream
+PROBE_TIMEOUT: Final = 10.0  # seconds
+_REASONS: Final = {
+    Backup.BUCKET: "the bucket has it",
+    Backup.UPSTREAM: "the upstream serves it",
+    Backup.TEAM: "teammates keep it",
+    Backup.NONE: "no other copy is known, and no project needs it",
+}
+
+log = structlog.get_logger()
+
+
+def evictable_zips(store: Store) -> list[StoredZip]:
+    """Return the zips in the store, except published ones and hard links, which would free nothing. Blocks."""
+    store.traffic.flush()
+    page, after = store.zips_page(None)
+    found = page
+    while after is not None:
+        stop_if_cancelled()
+        page, after = store.zips_page(after)
+        found += page
+    linked = store.counts.find_linked_zips()
+    return [entry for entry in found if entry.key not in linked]
+
+
+class UpstreamProbes:
+    """Confirms that the upstream serves zips, and gives up for good once it has seen an outage.
+
+    Only a corporate proxy is asked about a path that fails `is_public`.
+    """
+
+    def __init__(self, upstream: Callable[[], Upstream | None], is_public: Callable[[str], bool]) -> None:
+        self.has_failed = False  # whether any answer is unknown
+        self._upstream = upstream
+        self._is_public = is_public
+        self._failures = {True: 0, False: 0}  # in a row, for public and for private paths
+
+    async def confirm(self, files: Sequence[tuple[FileKey, str]]) -> set[tuple[FileKey, str]]:
+        served = set[tuple[FileKey, str]]()
+        remaining = iter(files)
+        upstream = self._upstream()
+
+        async def work() -> None:
+            for key, h1 in remaining:
+                result = Availability.UNKNOWN if upstream is None else await self._probe(upstream, key)
+                self.has_failed |= result is Availability.UNKNOWN
+                if result is Availability.SERVED:
+                    served.add((key, h1))
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(MAX_PROBES):
+                nursery.start_soon(work)
+        return served
+
+    async def _probe(self, upstream: Upstream, key: FileKey) -> Availability:
+        await trio.lowlevel.checkpoint()  # Probes that have failed at the same time are counted first.
+        result, is_public = Availability.UNKNOWN, self._is_public(key.module.path)
+        if self._failures[is_public] >= MAX_PROBES:
+            return result
+        with fail_fast(CONNECT_TIMEOUT), trio.move_on_after(PROBE_TIMEOUT):
+            try:
+                result = await upstream.probe_zip(key, corporate_only=not is_public, reads_body=True)
+            except PolicyRefusal:
+                result = Availability.ABSENT
+        self._failures[is_public] = self._failures[is_public] + 1 if result is Availability.UNKNOWN else 0
+        return result
+
+
+class Eviction:
+    """One round of deletions. Creating it blocks, and all methods raise StoreError.
+
+    `files` has the stored zips and the pinned files, each with its row. The caller may adjust or remove some before
+    it calls `choose`. `interest` blocks.
+    """
+
+    def __init__(
+        self, store: Store, interest: Callable[[], Interest], backups: Mapping[Backup, Confirm], *, has_bucket: bool
+    ) -> None:
+        self.files: dict[Candidate, StoredFile] = {}
+        self._store = store
+        self._interest = interest
+        self._backups = backups
+        self._zips: dict[Candidate, StoredZip] = {}
+        self._confirmed = set[Candidate]()
+        self._uploads = store.bucket_queue.upload_states() if has_bucket else {}
+        zips, pinned = evictable_zips(store), store.pinned.all_files()
+        current = interest()  # It is read last, so that it covers every listed file.
+        for entry in zips:
+            stop_if_cancelled()
+            if (row := store.file_rows.get(entry.key, is_scan=True)) is not None:
+                file = self._add(row, entry.last_used, current)
+                file.has_stray_copy = entry.in_module_cache
+                self._zips[file] = entry
+        for row in pinned:
+            self._add(row, row.source.at, current)
+
+    def _add(self, row: StoredFile, last_used: float, interest: Interest) -> Candidate:
+        name, h1 = str(row.key), row.h1 or ""
+        file = Candidate(key=row.key, h1=h1, size=row.size, last_used=last_used, worth=interest.worth(name))
+        if not row.proven and row.source.kind in (SourceKind.PEER, SourceKind.MODULE_CACHE):
+            file.worth = max(file.worth, Worth.MOVED_ON)  # It may be older than the record of last needs.
+        file.demand = interest.demand.get(name, Demand.NONE)
+        file.is_queued = self._uploads.get((name, h1)) is False
+        file.is_from_vcs = row.source.kind is SourceKind.VCS
+        self.files[file] = row
+        file.backup = self._best_backup(file, Backup)
+        return file
+
+    def _best_backup(self, file: Candidate, backups: Iterable[Backup]) -> Backup:
+        """Return the first of `backups` that may have the file."""
+        row, name = self.files[file], str(file.key)
+        if file.key.kind is not FileKind.ZIP:
+            return Backup.NONE  # A needed go.mod is small, and stays.
+        # Without a proof, a zip from elsewhere may differ from the one that the upstream has under its name.
+        is_upstreams = row.proven or row.source.kind is SourceKind.UPSTREAM
+        is_possible = {
+            Backup.BUCKET: self._uploads.get((name, file.h1), False),
+            Backup.UPSTREAM: is_upstreams and name not in self._store.vanished.names(),
+            Backup.TEAM: file.worth is Worth.NEEDED,
+        }
+        return next((backup for backup in backups if backup in self._backups and is_possible[backup]), Backup.NONE)
+
+    async def choose(self, shortage: Shortage) -> list[Candidate]:
+        """Return the files to delete. The backup of each has been confirmed."""
+        extra = 0
+        while True:
+            chosen = await trio.to_thread.run_sync(choose_deletions, list(self.files), shortage)
+            if not (doubtful := self._unconfirmed(chosen)):
+                return chosen
+            # Each round also checks more of the other files, so that many failures take few rounds.
+            others = sorted(self._unconfirmed(self.files.keys() - doubtful), key=lambda file: file.last_used)
+            await self._confirm(doubtful + others[:extra])
+            extra = 2 * extra + 1
+
+    def _unconfirmed(self, files: Iterable[Candidate]) -> list[Candidate]:
+        return [file for file in files if file.backup is not Backup.NONE and file not in self._confirmed]
+
+    async def _confirm(self, files: Sequence[Candidate]) -> None:
+        for backup in sorted(self._backups):
+            asked = [file for file in files if file.backup is backup]
+            found = await self._backups[backup]([(file.key, file.h1) for file in asked]) if asked else ()
+            for file in asked:
+                if (file.key, file.h1) in found:
+                    self._confirmed.add(file)
+                else:
+                    file.is_queued |= backup is Backup.BUCKET
+                    file.backup = self._best_backup(file, (other for other in Backup if other > backup))
+
+    def delete(self, chosen: Sequence[Candidate], reason: str) -> list[int]:
+        """Delete chosen files, unless a build or a project needs them by now, and return their sizes. Blocks."""
+        needed = self._interest().needed if any(file.backup is Backup.NONE for file in chosen) else ()
+        sizes = []
+        for file in chosen:
+            stop_if_cancelled()
+            is_last = file.backup is Backup.NONE
+            if is_last and str(file.key) in needed:
+                continue
+            try:
+                size = self._delete(file, f"{reason}; {_REASONS[file.backup]}")
+            except StoreError as error:
+                log.warning("failed to evict a file", file=str(file.key), error=str(error))
+                continue
+            if size:
+                sizes.append(size)
+            if size and is_last and file.key.kind is FileKind.ZIP:
+                log.info("deleted a version that may exist nowhere else", module=str(file.key.module), reason=reason)
+        return sizes
+
+    def _delete(self, file: Candidate, reason: str) -> int:
+        if file in self._zips:
+            return self._store.evict(self._zips[file], reason)
+        return self._store.evict_pinned(self.files[file], reason)
