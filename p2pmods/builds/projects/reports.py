@@ -119,7 +119,7 @@ class ProjectReports:
             return set()
         held = self.local_files.filter_held(list(keys.values()))
         # The store and the pinned files may have a private version with another hash, if its tag was moved.
-        doubtful = self.store.filter_stored(held) | dict(self.store.pinned.hashes()).keys()
+        doubtful = self.store.filter_stored(held) | {key for key in held if self.store.pinned.files_for(key.module)}
         return {
             need
             for need, key in keys.items()

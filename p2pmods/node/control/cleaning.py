@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 _REASON: Final = "the cache was cleaned"
 
 
-def clean(commands: StoreCommands, _teams: object) -> CleanReport:
+def clean(commands: StoreCommands) -> CleanReport:
     """Evict zips and clones, and return `clean --json`. Call it in a trio worker thread. Raises StoreError."""
     store = commands.store
     commands.projects.follower.check_trees()  # A go.sum may have changed a moment ago.

@@ -231,8 +231,7 @@ async def _clean(node: CommandTarget, _request: ControlRequest) -> CleanReport:
         clean,  # Imported late, because a temporary node never loads replication.
     )
 
-    teams = list(filter(None, (node.swarms.invite_for(swarm["name"]) for swarm in node.swarms.report())))
-    return await trio.to_thread.run_sync(clean, node.commands, teams)
+    return await trio.to_thread.run_sync(clean, node.commands)
 
 
 @route("POST", "allow")

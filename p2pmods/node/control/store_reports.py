@@ -54,7 +54,8 @@ def status_report(
     the result of `Store.zip_counts`. Both are None while they are unknown.
     """
     stored_zips, module_cache_zips = zips or (None, None)
-    over = limit is not None and is_above_high_water(statistics.bytes - statistics.linked_bytes, limit)
+    total_bytes = statistics.bytes + statistics.pinned_bytes
+    over = limit is not None and is_above_high_water(total_bytes - statistics.linked_bytes, limit)
     return {
         "node_id": None,
         "name": None,
@@ -66,7 +67,7 @@ def status_report(
             "modules": statistics.modules,
             "zips": stored_zips,
             "files": statistics.files,
-            "bytes": statistics.bytes,
+            "bytes": total_bytes,
             "linked": statistics.linked_bytes,
             "unproven": unproven,
             "private": None,
@@ -157,7 +158,7 @@ def held_report(store: Store, text: str, privacy: Privacy | None) -> SearchRepor
     count, rows = store.file_rows.search(text, MAX_LISTED)
     pinned: dict[tuple[str, str], list[StoredFile]] = {}
     only_pinned: set[ModuleVersion] = set()
-    for file in _pinned_files(store):
+    for file in store.pinned.all_files():
         module = file.key.module
         if text.lower() in str(module).lower():
             pinned.setdefault((module.path, module.version), []).append(file)
@@ -180,12 +181,6 @@ def held_report(store: Store, text: str, privacy: Privacy | None) -> SearchRepor
     return {"count": count + len(only_pinned), "modules": modules}
 
 
-def _pinned_files(store: Store) -> list[StoredFile]:
-    """Return all pinned files, including the copies that are kept for teammates. Blocks."""
-    modules = {key.module for key, _ in store.pinned.hashes()}
-    return [file for module in modules for file in store.pinned.files_for(module)]
-
-
 def private_files(
     store: Store, module_cache: ModuleCache | None, team_for: Callable[[str], str | None]
 ) -> list[PrivateFile]:
@@ -196,7 +191,7 @@ def private_files(
     sizes: dict[FileKey, int] = {}
     if module_cache is not None:
         sizes |= module_cache.sizes(lambda path: team_for(path) is not None)
-    for files in itertools.chain([_pinned_files(store)], store.pages()):
+    for files in itertools.chain([store.pinned.all_files()], store.pages()):
         sizes |= {file.key: file.size for file in files if team_for(file.key.module.path)}
     return [
         {

@@ -19,6 +19,18 @@ def has(node, module, kind="zip"):
     return node.node.store.has(FileKey(module, FileKind(kind)))
 
 
+def has_copy(node, module):
+    """Return whether the zip is in the data directory, stored or pinned."""
+    return bool(node.node.store.kept_hashes(FileKey(module, FileKind.ZIP)))
+
+
+def evict_quickly(world):
+    """Let the nodes that start from now on evict any file at once."""
+    maintenance = replace(world.limits.maintenance, first_check_delay=0, check_interval=0.2, stuck_check_interval=0.2)
+    store = replace(world.limits.store, in_use_duration=0)
+    world.limits = replace(world.limits, maintenance=maintenance, store=store)
+
+
 async def wait_kept(node, module):
     await wait_until(lambda: all(has(node, module, kind) for kind in ("info", "mod", "zip")))
 

@@ -8,7 +8,6 @@ import pytest
 
 from p2pmods.config.values import DiskLimit
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store.limits import StoreLimits
 from tests.builds.projects.samples import QUICK, add_project, project_files, wait_summary, write_files
 from tests.builds.replication.releases import NEW_LIB, WITH_GIT, release
 from tests.builds.replication.replicas import (
@@ -16,7 +15,9 @@ from tests.builds.replication.replicas import (
     GADGET,
     announced,
     catalogs_of,
+    evict_quickly,
     has,
+    has_copy,
     start,
     wait_copies,
     wait_private_copy,
@@ -168,23 +169,23 @@ async def test_projects_come_first_and_used_files_fill_the_rest_in_part(world, c
     assert (sum(has(bob, tool) for tool in tools), replicator.plan.skipped) == (2, 0)
 
 
-@pytest.mark.parametrize("lacks", [None, "disk_limit", "max_pinned_bytes"])
-async def test_superseded_private_copy_stays_while_there_is_room(world, cluster, lacks):
+@pytest.mark.parametrize("has_room", [True, False])
+async def test_superseded_private_copy_stays_while_there_is_room(world, cluster, has_room):
     world.publish(LIB, noise(200_000), recorded=False), world.publish(NEW_LIB, noise(200_002), recorded=False)
     size = len(world.zips[LIB])
     ann = await start(cluster, "ann")
     shop = await add_project(world, ann, LIB)
-    if lacks == "max_pinned_bytes":
-        world.limits = replace(world.limits, store=StoreLimits(max_pinned_bytes=5 * size))
-    disk_limit = DiskLimit(3 * size if lacks == "disk_limit" else 1 << 30, None)
+    evict_quickly(world)
+    disk_limit = DiskLimit(1 << 30 if has_room else int(2.4 * size), None)
     bob = await start(cluster, "bob", ann, offline=True, disk_limit=disk_limit)
     await wait_private_copy(bob)
     write_files(shop, project_files(world, NEW_LIB))
     await wait_until(lambda: len(bob.node.store.pinned.files_for(NEW_LIB)) == 2)
     await wait_copies(ann, 2)
     await cluster.stop(ann)
+    await wait_until(lambda: has_copy(bob, LIB) == has_room)
     response = await (await command(bob, go_sum(world, LIB)))(LIB, "zip")
-    assert (response.status_code == 200) == (lacks is None)
+    assert (response.status_code == 200) == has_room
 
 
 async def test_machine_that_lacks_a_module_is_no_copy(world, cluster):
