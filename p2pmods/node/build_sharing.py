@@ -14,7 +14,6 @@ from p2pmods.builds.sessions.build_processes import caches_in_use
 from p2pmods.node.own_route import own_route
 from p2pmods.node.swarm_runner import MeshParts
 from p2pmods.proxy.fetch.peers.client import RelayFetcher
-from p2pmods.proxy.sharing.bucket_backed_files import BucketBackedFiles
 from p2pmods.proxy.sharing.manifest_signer import ManifestSigner
 from p2pmods.proxy.sharing.shared_files import SharedFiles
 from p2pmods.proxy.sharing.withdrawal_reports import WithdrawalReports
@@ -24,7 +23,6 @@ if TYPE_CHECKING:
 
     from p2pmods.base.reports.status import BucketReport
     from p2pmods.config import Config
-    from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_fetch import FetchParts
     from p2pmods.node.build_ingest import IngestParts
@@ -32,7 +30,6 @@ if TYPE_CHECKING:
     from p2pmods.node.build_sumdb import SumdbParts
     from p2pmods.node.build_upstream import UpstreamParts
     from p2pmods.node.swarms import Swarms
-    from p2pmods.proxy.ingest.peer_sumdb import PeerSumdbClient
     from p2pmods.proxy.sharing.bucket_writer import BucketWriter
     from p2pmods.sources.bucket.client import Bucket
     from p2pmods.sources.bucket.reader import BucketReader
@@ -76,6 +73,8 @@ def build_sharing(
         relay = RelayFetcher(
             store, peer_sumdb, core.alarms, ingest.disk_limiter, ingest.write_behind, background, limits.proofs
         )
+        # A laptop that only reads the bucket does not lend its credentials or its uplink to teammates.
+        recovery = fetch.bucket_recovery if context.config.seed or writer is not None else None
         parts = MeshParts(
             key=key,
             names=core.names,
@@ -84,7 +83,9 @@ def build_sharing(
             upstream=upstream.client,
             sumdb=sumdb.client,
             peer_sumdb=peer_sumdb,
-            peer_files=partial(_shared_files, context, peer_sumdb, fetch, signer),
+            peer_files=lambda policy: SharedFiles(
+                store, peer_sumdb, policy, fetch.local_files, fetch.fetcher, signer, recovery
+            ),
             hides_projects=lambda team: not Audience(fetch.projects, core.privacy.shared).includes(team, UNKNOWN),
             announced=replication.holders,
             own_route=partial(own_route, context, swarms),
@@ -96,17 +97,6 @@ def build_sharing(
         # The peers that failed during the outage had nothing to send.
         upstream.client.reachability.on_online.append(swarms.unban_all)
     return SharingParts(mesh_parts=parts, build_cache=build_cache, bucket_writer=writer, bucket_report=bucket_report)
-
-
-def _shared_files(
-    context: NodeContext, sumdb: PeerSumdbClient, fetch: FetchParts, signer: ManifestSigner, policy: SharingPolicy
-) -> SharedFiles:
-    """Build the files for one swarm. Only a seed or a writer reads its bucket for others, and only for a team."""
-    is_server = context.config.seed or context.config.writes_to_bucket
-    arguments = context.store, sumdb, policy, fetch.local_files, fetch.fetcher, signer
-    if fetch.bucket_recovery is None or not is_server or policy.is_public:
-        return SharedFiles(*arguments)
-    return BucketBackedFiles(*arguments, fetch.bucket_recovery)
 
 
 def _check_teammates(swarms: Swarms) -> None:

@@ -22,6 +22,7 @@ from p2pmods.protocol.transfer.messages import (
     MAX_METADATA,
     MAX_UNSIGNED_HASHES,
     GetMetadata,
+    ManifestReply,
     MetadataBody,
     MetadataFiles,
     UnsignedReply,
@@ -43,6 +44,7 @@ from p2pmods.store.trust.evidence import VCS_WITH_LOGIN, SourceKind
 
 if TYPE_CHECKING:
     from p2pmods.mesh.sharing_policy import SharingPolicy
+    from p2pmods.proxy.fetch.bucket_recovery import BucketRecovery
     from p2pmods.proxy.fetch.cache_contents import LocalFiles
     from p2pmods.proxy.fetch.fetcher import Fetcher
     from p2pmods.proxy.ingest.fetch_result import FetchResult
@@ -57,7 +59,8 @@ MAX_LISTED_VERSIONS: Final = 200  # Versions of one module in a response to a pe
 class SharedFiles:
     """Finds and opens the files that peers may download under one sharing policy.
 
-    `sumdb` has the cached proofs, including those fetched for peers, and looks up records anonymously.
+    `sumdb` has the cached proofs, including those fetched for peers, and looks up records anonymously. `bucket`,
+    if given, supplies what a teammate requests and the disk lacks.
     """
 
     def __init__(
@@ -68,8 +71,10 @@ class SharedFiles:
         local_files: LocalFiles,
         fetcher: Fetcher,
         manifest_signer: ManifestSigner,
+        bucket: BucketRecovery | None = None,
     ) -> None:
-        self.signed_manifest = manifest_signer.signed_manifest
+        self._bucket = bucket
+        self._local_manifest = manifest_signer.signed_manifest
         self.handle_conflict = manifest_signer.handle_conflict
         self._sign_witnesses = manifest_signer.sign_witnesses
         self._store = store
@@ -106,16 +111,27 @@ class SharedFiles:
             return None
         if not (self._policy.is_public or self.is_personal(key.module)):
             result = await self._fetcher.local_by_hash.find(key, h1)
+            if result is None and self._bucket is not None:
+                result = await self._bucket.by_hash(key, h1)
             return None if result is None else _open_result(result)
         if not await trio.to_thread.run_sync(self._local_files.has_usable, key, h1):
             return None
         return self._open_offered(key, h1) or await self._prove_and_open(key, h1)
+
+    async def signed_manifest(self, module: ModuleVersion, *, or_copy: bool = False) -> ManifestReply | None:
+        """Return the manifest to send to a teammate. With `or_copy`, that of a copy or the bucket counts too."""
+        local = await self._local_manifest(module, or_copy=or_copy)
+        if not or_copy or self._bucket is None or self._store.signed_h1(FileKey(module, FileKind.ZIP)) is not None:
+            return local
+        return await self._bucket.manifest(module) or local
 
     async def describe_unsigned(self, module: ModuleVersion) -> UnsignedReply | None:
         """Return the hashes of a private version that no manifest lists, and its `.info`, or None without any."""
         if self._store.marks(module):
             return None
         info = await self._private_info(module)
+        if not info and self._bucket is not None:
+            info = await self._bucket.info(module)
         mod_hashes = await self._unsigned_hashes(FileKey(module, FileKind.MOD))
         zip_hashes = await self._unsigned_hashes(FileKey(module, FileKind.ZIP))
         return UnsignedReply(mod_hashes, zip_hashes, info) if mod_hashes or zip_hashes or info else None
@@ -193,7 +209,7 @@ class SharedFiles:
         return self._open_offered(key, h1)
 
     def has_by_hash(self, key: FileKey, h1: str) -> bool:
-        """Return whether `open_by_hash` would probably find the file. Blocks briefly."""
+        """Return whether `open_by_hash` would probably find the file on this machine. Blocks briefly."""
         if not self._policy.may_ask(key.module.path):
             return False
         return self._local_files.has_usable(key, h1) and not self.is_personal(key.module)
@@ -222,13 +238,17 @@ class SharedFiles:
         return False
 
     def versions(self, path: str) -> list[str]:
-        """Return the highest MAX_LISTED_VERSIONS versions of a module whose `listed_kind` may be uploaded."""
+        """Return the highest MAX_LISTED_VERSIONS versions of a module whose `listed_kind` may be uploaded.
+
+        Call this in a trio worker thread.
+        """
         if not self._policy.may_ask(path) or not self._policy.is_serving:
             return []
         kind = listed_kind(path)
         cached = (version for version, kinds in self._local_files.listed_kinds(path).items() if kind in kinds)
         if self._policy.is_team_module(path):  # The requester checks the evidence for each version.
-            return sort_versions({*cached, *copied_versions(self._store, path)})[-MAX_LISTED_VERSIONS:]
+            in_bucket = [] if self._bucket is None else trio.from_thread.run(self._bucket.versions, path)
+            return sort_versions({*cached, *in_bucket, *copied_versions(self._store, path)})[-MAX_LISTED_VERSIONS:]
         highest = sort_versions(cached)[-MAX_LISTED_VERSIONS:]
         return [version for version in highest if self._may_upload(FileKey(ModuleVersion(path, version), kind))]
 

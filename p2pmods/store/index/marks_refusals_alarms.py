@@ -201,7 +201,7 @@ def _pinned_source(name: str, at: float) -> Source:
     The name is an upstream's URL, an imported directory or bucket, a description of version control, or a node ID,
     which has only letters and digits.
     """
-    if name.startswith(("s3://", "gs://", "az://")):
+    if name.startswith(("s3://", "gs://", "az://", "file://")):  # A directory may be a bucket, which is untrusted.
         return Source(SourceKind.IMPORT, name, at)
     kinds = (("://", SourceKind.UPSTREAM), ("/", SourceKind.IMPORT), ("\\", SourceKind.IMPORT), (" ", SourceKind.VCS))
     return Source(next((kind for marker, kind in kinds if marker in name), SourceKind.PEER), name, at)

@@ -59,7 +59,8 @@ class ServedFiles:
         )
         fetcher: Any = SimpleNamespace(get_uncommitted=self.uncommitted.get, get_for_peer=self.fetch)
         policy = SharingPolicy("sum.example.org", FixedPrivacy("corp.example"), OPEN_ACCESS, is_public=True)
-        manifest_signer = SimpleNamespace(signed_manifest=None, handle_conflict=None)  # Only private modules use it.
+        # Only private modules use it.
+        manifest_signer = SimpleNamespace(signed_manifest=None, handle_conflict=None, sign_witnesses=None)
         return SharedFiles(store, sumdb, policy, None, fetcher, manifest_signer)  # type: ignore[arg-type]
 
     def add_stored(self, kind: FileKind, data: bytes, *, proven: bool, module: ModuleVersion = WIDGET) -> None:

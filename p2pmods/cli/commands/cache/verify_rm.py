@@ -76,7 +76,7 @@ def _print_verified(report: VerifyReport) -> None:
 @json_option
 def remove(names: Sequence[str], data: Path | None, *, as_json: bool) -> int:
     """The node refuses to download or serve the version until you request it with `p2pmods get MODULE@VERSION`. Go's
-    module cache is not changed. Only a version that is cached can be blocked.
+    module cache is not changed. Only a version that is cached or denied can be blocked.
 
     Examples:
       p2pmods rm example.com/lib@v1.2.3

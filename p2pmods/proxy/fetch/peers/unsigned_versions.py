@@ -176,7 +176,8 @@ def was_received(store: Store, key: FileKey, h1: str) -> bool:
 
 def copied_hashes(store: Store, policy: SharingPolicy, key: FileKey) -> set[str]:
     """Return the hashes of this machine's copies of the file that have a trusted witness. Blocks."""
-    return {h1 for h1 in store.kept_hashes(key) if has_witness(store, policy, key, h1)}
+    hashes = store.kept_hashes(key) | store.bucket_queue.uploaded_hashes(key)  # It can get an evicted one back.
+    return {h1 for h1 in hashes if has_witness(store, policy, key, h1)}
 
 
 def unwitnessed_hashes(
