@@ -69,7 +69,7 @@ def build_sharing(
     bucket_report = partial(_bucket_report, context.config, reader, writer)
     parts = None
     if peer_sumdb is not None and fetch.peers is not None:
-        services = (reports, build_cache, replication.seed_queue, replication.exchange)
+        services = (reports, build_cache, replication.seed_queue, replication.exchange, replication.confirmations)
         relay = RelayFetcher(
             store, peer_sumdb, core.alarms, ingest.disk_limiter, ingest.write_behind, background, limits.proofs
         )
