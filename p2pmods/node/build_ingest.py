@@ -106,7 +106,9 @@ def build_ingest(
         on_shortage=disk_limiter.wake,
         deferred_writes=core.deferred_writes,
     )
-    manifests = ManifestVerifier(store, get_uncommitted, core.signers, core.alarms, background)
+    manifests = ManifestVerifier(
+        store, get_uncommitted, core.signers, core.alarms, background, deferred_writes=core.deferred_writes
+    )
     ingester = Ingester(store, prover, core.alarms, write_behind, manifests)
     deferred_proofs = DeferredProofs(
         ingester, prover, core.foreground, background, commits=commits, proofs=limits.proofs

@@ -15,7 +15,6 @@ class StoreLimits:
     # When one of these limits is exceeded, the oldest entries are dropped, unless the comment says otherwise.
     max_quarantine_files: int = 100  # corrupt files kept for inspection
     max_quarantine_bytes: int = 1 << 30  # fits two zips of the maximum size; the newest file is always kept
-    max_pinned_bytes: int = 4 << 30  # total size of pinned files; a dropped one is requested from peers again
     max_refusals: int = 10_000  # refused files that `p2pmods why` can report
     max_provenance_records: int = 100_000  # records of each kind, such as uploads, that a compacted audit log keeps
     max_saved_responses: int = 50_000  # upstream responses to version queries, for use during an outage

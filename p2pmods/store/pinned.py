@@ -55,7 +55,6 @@ class PinnedFiles:
     """
 
     def __init__(self, core: StoreCore) -> None:
-        self.max_copy_bytes = core.limits.max_pinned_bytes // 2
         self.on_change: Listeners[[Iterable[FileKey]]] = Listeners()  # after a row is added or dropped
         self._core = core
         self._root = core.layout.pinned
@@ -367,11 +366,6 @@ class PinnedFiles:
         with self._lock:
             self._core.move_to_quarantine(file, reason, is_pinned=True)
             self._forget(file)
-
-    def drop_expendable(self, key: FileKey, h1: str) -> bool:
-        """Delete a file if it is marked with `mark_expendable`, and return whether it was deleted."""
-        file = self._row(key, h1)
-        return file is not None and self.is_expendable(file.path) and self.discard(file, "no longer needed") > 0
 
     def _is_shared(self, file: StoredFile) -> bool:
         """Return whether `file` is a go.mod from an older node that another version may depend on."""

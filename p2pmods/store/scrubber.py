@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -112,11 +113,13 @@ class Scrubber:
 
     def _add_missing_rows(self) -> None:
         core = self._core
-        for key, _ in walk(core.layout.modules):
-            stop_if_cancelled()
-            if core.rows.get(key) is None and not core.marks.lookup(key):
-                with error_boundary("cache read", file=str(key)), suppress(StoreError):
-                    self._verifier.verify(key)
+        for path, found in groupby(walk(core.layout.modules), lambda item: item[0].module.path):
+            indexed = {(version, kind) for version, kind, _ in core.rows.files_for_path(path)}
+            for key, _ in found:
+                stop_if_cancelled()
+                if (key.module.version, key.kind) not in indexed and not core.marks.lookup(key):
+                    with error_boundary("cache read", file=str(key)), suppress(StoreError):
+                        self._verifier.verify(key)
         for path in core.rows.paths():
             stop_if_cancelled()
             with core.path_lock(path):

@@ -490,11 +490,6 @@ class Store:
         """Return the zip `key` as `zips_page` would list it, or None. Blocks briefly. Raises StoreError."""
         return self._core.rows.evictable_zip(key)
 
-    def drop_copy(self, key: FileKey, h1: str) -> None:
-        """Delete a private file that was kept for teammates, unless a local build has requested it. Blocks."""
-        if self.pinned.drop_expendable(key, h1) and key.kind is FileKind.MOD:
-            self.copied_manifests.remove(key.module)
-
     def drop_info(self, key: FileKey, reason: str) -> None:
         """Delete a stored `.info` file, so that a better one can take its place. Blocks. Raises StoreError."""
         with self._core.path_lock(key.module.path):

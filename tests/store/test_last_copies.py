@@ -25,6 +25,7 @@ from p2pmods.store.trust.evidence import Pin, Source, SourceKind
 from p2pmods.store.trust.file_verification import ExpectedHash, admit
 from tests.store.opening import open_store
 from tests.store.samples import WIDGET, audit, content_of, key, put, verified
+from tests.store.trust.test_manifest import SIGNED
 
 LIMITS = StoreLimits(scrub_rate=1e15)
 pytestmark = pytest.mark.limits(store=LIMITS)
@@ -98,6 +99,21 @@ def test_files_that_enter_or_leave_the_module_cache_are_synced(store, tmp_path, 
     assert {stored.path.stat().st_ino, stored.path.parent.stat().st_ino} <= set(synced)
 
 
+@pytest.mark.posix("directories can be synced")
+@pytest.mark.parametrize("is_synced", [True, False])
+def test_a_manifest_is_synced_and_its_damage_is_noticed(store, synced, is_synced):
+    module = SIGNED.manifest.module
+    store.manifests.save(SIGNED, is_synced=is_synced)
+    [path] = store.modules.rglob("*.manifest")
+    if not is_synced:
+        assert path.stat().st_ino not in synced
+        store.manifests.sync(module)
+    assert synced[-2:] == [path.stat().st_ino, path.parent.stat().st_ino]
+    assert store.manifests.read(module) == SIGNED
+    damage(path, "truncated")
+    assert store.manifests.read(module) is None
+
+
 async def test_after_a_crash_an_unsynced_file_counts_only_once_it_has_been_read(store, data):
     whole, torn = (store.pinned.place(*admitted(file)) for file in (MOD, ZIP))
     store.close()
@@ -168,9 +184,11 @@ def test_both_contents_of_a_moved_tag_survive(store):
         assert counts(store, new)
 
 
-def test_a_replaced_file_is_not_promoted(store):
+def test_a_replaced_file_is_neither_found_nor_promoted(store):
     file = pin(store, ZIP)
     file.path.write_bytes(content_of(ZIP, "tampered"))
+    assert store.pinned.find(ZIP, file.h1) is None
+    pin(store, ZIP).path.write_bytes(content_of(ZIP, "tampered"))
     store.promote_pinned(file, ExpectedHash(file.h1, Pin("go.sum")))
     assert store.kept_hashes(ZIP) == set()
 

@@ -96,6 +96,11 @@ class RequestContext(NamedTuple):
     waiters: WaitingClients | None = None  # the clients that are blocked on this task's work
     guests: GuestBudget | None = None  # see `is_for_guest`
 
+    @property
+    def may_wait_for_sync(self) -> bool:
+        """Whether the purpose of the work is to store files. Any other work may have a build waiting for it."""
+        return self.uses_reserve or self.purpose is FetchPurpose.BACKGROUND
+
     def client_env_for(self, path: str) -> ClientEnv | None:
         """Return the client's environment if module `path` is private to that client, else None."""
         client_env = None if self.client_env is None else self.client_env()

@@ -169,11 +169,11 @@ class Ingester:
         """Store the result of `admit_pinned`. Takes ownership of a TempFile."""
         result = result_from(verified, content)
         self._record_download(result)
-        pinned, context = self._store.pinned, current_context()
+        pinned = self._store.pinned
         try:
-            if context.purpose is FetchPurpose.BACKGROUND or context.uses_reserve:
+            if current_context().may_wait_for_sync:
                 await trio.to_thread.run_sync(pinned.save, verified, content)
-            else:  # A build may be waiting.
+            else:
                 file = await trio.to_thread.run_sync(pinned.place, verified, content)
                 await self._write_behind.deferred_writes.sync_later(partial(pinned.sync, file))
         except (StoreError, OSError, VersionRefused) as error:

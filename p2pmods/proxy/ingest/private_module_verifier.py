@@ -33,6 +33,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
+from p2pmods.base.concurrency.request_context import current_context
 from p2pmods.base.concurrency.singleflight import Singleflight
 from p2pmods.base.errors import MalformedData, Refused
 from p2pmods.base.system.files import open_for_reading
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
     from typing import IO
 
+    from p2pmods.base.concurrency.deferred_writes import DeferredWrites
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.mesh.mesh import Mesh
@@ -81,6 +83,8 @@ class ManifestVerifier:
         signers: Signers,
         alarms: Alarms,
         nursery: Tasks,
+        *,
+        deferred_writes: DeferredWrites,
     ) -> None:
         self.on_origin_download: Listeners[[ModuleVersion]] = Listeners()  # This node can sign such a version.
         self._cache = store
@@ -89,6 +93,7 @@ class ManifestVerifier:
         self._copies = store.copied_manifests
         self._signers = signers
         self._alarms = alarms
+        self._deferred_writes = deferred_writes
         self._infos: BoundedDict[ModuleVersion, tuple[str, bytes]] = BoundedDict(_MAX_CACHED_REPLIES)
         # The manifests behind each expected hash, until its file has arrived.
         self._replies: BoundedDict[FileKey, tuple[SignedManifest, ...]] = BoundedDict(_MAX_CACHED_REPLIES)
@@ -393,12 +398,15 @@ class ManifestVerifier:
 
     async def _store(self, manifest: SignedManifest, files: ManifestFiles | None = None) -> None:
         files, module = files or self._files, manifest.manifest.module
+        is_synced = current_context().may_wait_for_sync
         try:
-            await trio.to_thread.run_sync(files.save, manifest)
+            await trio.to_thread.run_sync(partial(files.save, manifest, is_synced=is_synced))
         except OSError as error:
             log.warning("failed to save a manifest", module=str(module), error=error.strerror)
         if any(mark.state is MarkState.REMOVED for mark in self._cache.marks(module)):  # `rm` has run meanwhile.
             files.remove(module)
+        elif not is_synced:
+            await self._deferred_writes.sync_later(partial(files.sync, module))
 
 
 def _short_ids(nodes: Iterable[str]) -> str:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import MalformedData
+from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.base.util.listeners import Listeners
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.sumdb.note import MAX_NOTE
@@ -20,6 +22,7 @@ if TYPE_CHECKING:
 
 MANIFEST_SUFFIX: Final = ".manifest"
 COPY_SUFFIX: Final = ".manifest-copy"  # for the manifest of a copy that no local build has used yet
+_MAX_CACHED: Final = 12_000  # A version list reads the manifests of all versions, and each check of one is slow.
 
 
 class ManifestFiles:
@@ -28,16 +31,25 @@ class ManifestFiles:
     def __init__(self, layout: Layout, suffix: str = MANIFEST_SUFFIX) -> None:
         self._layout = layout
         self._suffix = suffix
+        self._checked: BoundedDict[ModuleVersion, tuple[str, SignedManifest]] = BoundedDict(_MAX_CACHED)
+        self._checked_lock = threading.Lock()
         self.on_saved: Listeners[[ModuleVersion]] = Listeners()
 
     def has(self, module: ModuleVersion) -> bool:
         """Return whether `module` has a manifest file, valid or not."""
-        name = manifest_name(module, self._suffix)
-        return os.path.lexists(f"{self._layout.data}/modules/{name}")  # A Path would take longer.
+        return os.path.lexists(self._file_name(module))
 
     def read(self, module: ModuleVersion) -> SignedManifest | None:
         """Return the manifest after checking its signatures, or None if it is missing or invalid."""
-        return read_manifest(self._layout.modules, module, self._suffix)
+        try:
+            fingerprint = fs.fingerprint(os.lstat(self._file_name(module)))
+        except OSError:
+            return None
+        checked_as, signed = self._checked.get(module, ("", None))
+        if checked_as != fingerprint and (signed := read_manifest(self._layout.modules, module, self._suffix)):
+            with self._checked_lock:
+                self._checked[module] = fingerprint, signed
+        return signed
 
     def save(self, manifest: SignedManifest, *, is_synced: bool = True) -> None:
         """Write `manifest`, replacing any existing one. Without `is_synced`, call `sync` later. Raises OSError."""
@@ -58,6 +70,9 @@ class ManifestFiles:
 
     def remove(self, module: ModuleVersion) -> None:
         fs.remove(self._path(module))
+
+    def _file_name(self, module: ModuleVersion) -> str:
+        return f"{self._layout.data}/modules/{manifest_name(module, self._suffix)}"  # A Path would take longer.
 
     def _path(self, module: ModuleVersion) -> Path:
         return self._layout.modules / manifest_name(module, self._suffix)
