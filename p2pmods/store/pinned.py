@@ -11,7 +11,6 @@ copy only once it is synced. It is scrubbed, quarantined and logged like a file 
 from __future__ import annotations
 
 import errno
-import math
 import os
 import threading
 import uuid
@@ -264,6 +263,7 @@ class PinnedFiles:
             else:
                 self._directory.revoke(path.name)
                 move_to(path)
+                self._requested.pop(path.name, None)
                 self._unreadable.discard(path.name)
                 self._directory.look(path.name)
             file = self._file(key, path, h1, source)
@@ -317,6 +317,10 @@ class PinnedFiles:
                 os.utime(path)
             self._directory.look(path.name)
 
+    def last_used(self, file: StoredFile) -> float:
+        """Return the Unix time of the file's arrival, or of its last request since the store was opened."""
+        return self._requested.get(file.path.name, file.source.at)
+
     def is_expendable(self, path: Path) -> bool:
         """Return whether the file at `path` was marked with `mark_expendable`, or is gone."""
         entry = self._directory.entry(path.name)
@@ -324,16 +328,17 @@ class PinnedFiles:
 
     # Removing
 
-    def evict(self, file: StoredFile, reason: str) -> int | None:
+    def evict(self, file: StoredFile, reason: str, last_used: float | None) -> int | None:
         """Like `discard`, but keep the file and return None if it is in use or was replaced after it was listed."""
         with self._lock:
             current = self._row(file.key, file.h1)
             if current is None or current.source != file.source:
                 return None
-            now, uses = self._core.clock(), (file.source.at, self._requested.get(file.path.name, -math.inf))
-            if any(abs(now - at) < self._core.limits.in_use_duration for at in uses):
-                return None
-            return self.discard(current, reason)
+            if last_used is None:
+                is_in_use = abs(self._core.clock() - self.last_used(file)) < self._core.limits.in_use_duration
+            else:
+                is_in_use = self.last_used(file) != last_used
+            return None if is_in_use else self.discard(current, reason)
 
     def discard(self, file: StoredFile, reason: str) -> int:
         """Delete a file and its row, log that, and return the number of bytes freed. Raises StoreError.
@@ -481,6 +486,9 @@ class PinnedFiles:
                 self._orphans.discard(path.name)
                 if any(mark.state is MarkState.REMOVED for mark in self._core.marks.lookup(key)):
                     self.remove(key.module)
+
+    def has_unknown_source(self, file: StoredFile) -> bool:
+        return file.source.id == str(self._root)
 
     def _unknown_source(self) -> Source:
         """Return a source that vouches for nothing, unlike a teammate or the origin."""

@@ -507,15 +507,17 @@ class Store:
         """
         return self._evictor.evict(candidate, reason)
 
-    def evict_pinned(self, file: StoredFile, reason: str) -> int:
+    def evict_pinned(self, file: StoredFile, reason: str, *, last_used: float | None = None) -> int:
         """Remove one of `pinned.all_files`, and return the number of bytes freed. Blocks. Raises StoreError.
 
-        Returns 0 and keeps the file if it arrived or was requested recently, or was replaced after it was listed. The
-        version's last file takes its `.info` and its copied manifest along. An accepted manifest always stays.
+        Returns 0 and keeps the file if it arrived or was requested recently, or was replaced after it was listed. A
+        caller that has judged `pinned.last_used` itself passes that time, so that only a later use counts.
+
+        The version's last file takes its `.info` and its copied manifest along. An accepted manifest always stays.
         """
         module = file.key.module
         with self._core.path_lock(module.path):
-            freed = self.pinned.evict(file, reason)
+            freed = self.pinned.evict(file, reason, last_used)
             if freed is None:
                 return 0
             rows = [row for kind in (FileKind.MOD, FileKind.ZIP) for row in self.rows_for(FileKey(module, kind))]

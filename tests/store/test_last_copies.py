@@ -25,7 +25,7 @@ from p2pmods.store.trust.evidence import Pin, Source, SourceKind
 from p2pmods.store.trust.file_verification import ExpectedHash, admit
 from tests.store.opening import open_store
 from tests.store.samples import WIDGET, audit, content_of, key, put, verified
-from tests.store.trust.test_manifest import SIGNED
+from tests.store.trust.signed_manifest import SIGNED
 
 LIMITS = StoreLimits(scrub_rate=1e15)
 pytestmark = pytest.mark.limits(store=LIMITS)
@@ -206,7 +206,10 @@ def test_eviction_spares_files_in_use_and_takes_the_metadata_last(store, data, c
     assert [store.evict_pinned(file, "full") for file in (listed, current)] == [0, current.size]
     assert audit(data)[-1].items() >= {"event": "evicted", "h1": current.h1, "reason": "full"}.items()
     assert set(info.parent.iterdir()) == {info, accepted, copied}
-    assert store.evict_pinned(mod, "full") == mod.size
+    listed_use = store.pinned.last_used(mod)
+    store.pinned.mark_used(MOD, mod.h1)
+    assert store.evict_pinned(mod, "full", last_used=listed_use) == 0
+    assert store.evict_pinned(mod, "full", last_used=clock.now) == mod.size
     assert set(info.parent.iterdir()) == {accepted}
     assert not store.has_rows(WIDGET)
 
@@ -262,7 +265,8 @@ async def test_the_listing_matches_the_disk_in_any_history(data, clock, monkeypa
                 file = pin(store, key(choose(["mod", "zip"]), choose([WIDGET, NEWER])), choose("ab"))
                 kept[file.path] = file
             case "evict" if kept:
-                assert store.evict_pinned(kept.pop(choose(list(kept))), "full")
+                file = kept.pop(choose(list(kept)))
+                assert store.evict_pinned(file, "full", last_used=store.pinned.last_used(file))
             case "damage" if kept:
                 kept.pop(choose(list(kept))).path.write_bytes(b"torn")
                 await store.scrub()

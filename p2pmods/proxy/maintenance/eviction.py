@@ -126,12 +126,13 @@ class Eviction:
                 file.has_stray_copy = entry.in_module_cache
                 self._zips[file] = entry
         for row in pinned:
-            self._add(row, row.source.at, current)
+            self._add(row, store.pinned.last_used(row), current)
 
     def _add(self, row: StoredFile, last_used: float, interest: Interest) -> Candidate:
         name, h1 = str(row.key), row.h1 or ""
         file = Candidate(key=row.key, h1=h1, size=row.size, last_used=last_used, worth=interest.worth(name))
-        if not row.proven and row.source.kind in (SourceKind.PEER, SourceKind.MODULE_CACHE):
+        is_copy = row.source.kind in (SourceKind.PEER, SourceKind.MODULE_CACHE)
+        if not row.proven and (is_copy or self._store.pinned.has_unknown_source(row)):
             file.worth = max(file.worth, Worth.MOVED_ON)  # It may be older than the record of last needs.
         file.demand = interest.demand.get(name, Demand.NONE)
         file.is_queued = self._uploads.get((name, h1)) is False
@@ -203,4 +204,4 @@ class Eviction:
     def _delete(self, file: Candidate, reason: str) -> int:
         if file in self._zips:
             return self._store.evict(self._zips[file], reason)
-        return self._store.evict_pinned(self.files[file], reason)
+        return self._store.evict_pinned(self.files[file], reason, last_used=file.last_used)
