@@ -56,8 +56,8 @@ class Sighting:
     """Everything that the node can see at one moment.
 
     `teams` are those whose catalogs it has read, and `present` has the team and the name of each member that takes
-    part in them. `incomplete` are the projects that may need more than `needs` shows. `passed_on` has the files that
-    teammates announce in the name of other members.
+    part in them. `expired` has those whose last catalog is known, but too old. `incomplete` are the projects that may
+    need more than `needs` shows. `passed_on` has the files that teammates announce in the name of other members.
     """
 
     needs: dict[Owner, tuple[Need, ...]] = field(default_factory=dict)
@@ -65,6 +65,7 @@ class Sighting:
     passed_on: dict[Owner, set[Need]] = field(default_factory=dict)
     teams: set[str] = field(default_factory=lambda: {""})
     present: set[tuple[str, str]] = field(default_factory=lambda: {("", "")})
+    expired: set[tuple[str, str]] = field(default_factory=set)
 
     def is_present(self, owner: Owner) -> bool:
         return (owner.team, owner.member) in self.present
@@ -145,7 +146,8 @@ def _retire_unseen(entries: dict[Owner, Entry], sighting: Sighting, find_kept: F
         if owner.team not in sighting.teams or owner in sighting.needs or state is State.WITHDRAWN:
             continue
         kept = tuple(find_kept(needs)) if state is State.SEEN else needs
-        entries[owner] = Entry(kept, State.WITHDRAWN if sighting.is_present(owner) else State.ABSENT)
+        was_unlisted = (owner.team, owner.member) in sighting.expired and owner.project != INHERITED
+        entries[owner] = Entry(kept, State.WITHDRAWN if sighting.is_present(owner) or was_unlisted else State.ABSENT)
 
 
 def _inherit(entries: dict[Owner, Entry], sighting: Sighting, find_kept: FindKept) -> None:

@@ -79,6 +79,7 @@ class TeamNeeds:
         catalogs = self._catalogs
         sighting.teams.add(self.key)
         sighting.present.update((self.key, member) for member in present_members(catalogs.members))
+        sighting.expired.update((self.key, member) for member in present_members(catalogs.expired))
         sets = {**catalogs.expired_sets, **catalogs.sets}
         for node, catalog in {**catalogs.expired, **catalogs.members}.items():
             member = member_name(node)

@@ -153,7 +153,7 @@ async def test_copy_of_an_unreleased_tag_does_not_shut_out_the_real_one(world, c
     assert (await bob.status())["alarms"] == []
 
 
-async def test_private_copies_are_deleted_when_their_project_is_withdrawn(world, cluster):
+async def test_private_copies_stay_when_their_member_stops_replicating(world, cluster):
     world.publish(LIB, recorded=False)
     ann = await start(cluster, "ann")
     await add_project(world, ann, LIB)
@@ -163,9 +163,9 @@ async def test_private_copies_are_deleted_when_their_project_is_withdrawn(world,
     await wait_until(catalogs_path(ann.node.config.data, TEAM.name).exists)
     await cluster.stop(ann)
     await start(cluster, "ann", bob, replicate="off")
-    await wait_until(
-        lambda: not bob.node.store.pinned.files_for(LIB) and not bob.node.store.copied_manifests.has(LIB)
-    )
+    await wait_until(lambda: catalogs_of(bob).members[bob.node.node_id].announcement.sets)
+    assert announced(bob) == {f"{LIB}.mod", f"{LIB}.zip"}
+    await wait_private_copy(bob)
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,208 @@
+"""A team keeps and passes on what cannot be downloaded again, however long its author has been gone."""
+
+from __future__ import annotations
+
+import shutil
+import time
+
+import pytest
+import trio
+
+from p2pmods.base.errors import PeerError, StoreError
+from p2pmods.builds.projects import last_copies
+from p2pmods.builds.replication import confirmations, team_needs
+from p2pmods.config.values import DiskLimit
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.node import build_ingest, build_replication
+from p2pmods.protocol.replication.messages import ConfirmKept
+from p2pmods.protocol.replication.needs import Need
+from tests.builds.projects.samples import add_project, project_files, wait_summary, write_files
+from tests.builds.replication.replicas import (
+    GADGET,
+    announced,
+    catalogs_of,
+    evict_quickly,
+    has_copy,
+    start,
+    wait_copies,
+)
+from tests.mesh.private_modules import LIB, TEAM
+from tests.mesh.team.rotation import team_mesh
+from tests.polling import wait_until
+from tests.sessions import command, go_sum
+from tests.world import WIDGET, noise
+
+pytestmark = pytest.mark.slow
+
+NEW_LIB = ModuleVersion(LIB.path, "v1.9.0")
+LIB_ZIP = FileKey(LIB, FileKind.ZIP)
+
+
+@pytest.fixture
+def days(monkeypatch):
+    """Append a number of days to this list to move the clock of all nodes."""
+    passed, real = [], time.time
+    monkeypatch.setattr(time, "time", lambda: real() + 86400 * sum(passed))
+    return passed
+
+
+def offered(node):
+    """Return the zips of which the node's own catalog offers copies."""
+    catalogs = catalogs_of(node)
+    own = catalogs and catalogs.members.get(node.node.node_id)
+    needs = [need for item in own.announcement.sets for need in catalogs.sets[item.digest].needs] if own else []
+    return {need.key.module for need in needs if need.size and need.is_zip}
+
+
+def protected(node):
+    return {need.key.module for need in node.node.commands.projects.last_copies.needed()}
+
+
+async def test_files_outlive_two_generations_of_laptops(world, cluster, days):
+    world.publish(), world.publish(GADGET), world.publish(LIB, recorded=False), world.publish(NEW_LIB, recorded=False)
+    ann = await start(cluster, "ann")
+    await add_project(world, ann, LIB, WIDGET, GADGET)
+    await ann.http.put("/api/packages/-/go/upload", content=world.zips[NEW_LIB], auth=("ann", ann.secret))
+    holder = await start(cluster, "bob", ann, offline=True)
+    await wait_copies(ann, 2)
+    await wait_until(lambda: has_copy(holder, NEW_LIB))
+    await cluster.stop(ann)
+    holder.node.store.vanished.add([f"{WIDGET}.zip"])
+    for name in ("cy", "dee"):
+        days.append(35)
+        newcomer = await start(cluster, name, holder, offline=True)
+        await wait_until(lambda: offered(newcomer) == {LIB, NEW_LIB, WIDGET})  # noqa: B023
+        await cluster.stop(holder)
+        holder = newcomer
+    assert not has_copy(holder, GADGET)
+    for module in (LIB, NEW_LIB, WIDGET):
+        get = await command(holder, go_sum(world, module))
+        assert [(await get(module, kind)).status_code for kind in ("mod", "zip")] == [200, 200]
+
+
+async def test_version_is_released_when_its_author_returns_and_moves_on(world, cluster, days):
+    world.publish(LIB, recorded=False), world.publish(NEW_LIB, recorded=False)
+    ann = await start(cluster, "ann")
+    shop = await add_project(world, ann, LIB)
+    bob = await start(cluster, "bob", ann)
+    await wait_copies(ann, 2)
+    await cluster.stop(ann)
+    days.append(35)
+    cy = await start(cluster, "cy", bob)
+    await wait_until(lambda: offered(cy) == {LIB})
+    await start(cluster, "ann", bob, cy)
+    await wait_until(lambda: not offered(cy))
+    write_files(shop, project_files(world, NEW_LIB))
+    await wait_until(lambda: protected(bob) == protected(cy) == {NEW_LIB})
+    assert has_copy(bob, LIB)
+
+
+async def test_hidden_project_stays_protected_but_is_not_passed_on(world, cluster, days):
+    world.publish(LIB, recorded=False), world.publish(NEW_LIB, recorded=False)
+    ann = await start(cluster, "ann")
+    await add_project(world, ann, NEW_LIB, name="open")
+    secret = await add_project(world, ann, LIB, name="secret")
+    bob = await start(cluster, "bob", ann)
+    await wait_copies(ann, 2)
+    await ann.control("POST", "projects", {"action": "remove", "project": str(secret)})
+    await wait_until(lambda: str(LIB_ZIP) not in announced(bob))
+    await cluster.stop(ann)
+    days.append(35)
+    assert await wait_until(lambda: offered(bob)) == {NEW_LIB}
+    assert (has_copy(bob, LIB), protected(bob)) == (True, {LIB, NEW_LIB})
+
+
+async def test_resting_project_offers_only_its_private_files_and_regains_a_lost_one(world, cluster, days):
+    world.publish(), world.publish(LIB, recorded=False)
+    ann = await start(cluster, "ann")
+    files = project_files(world, LIB, WIDGET)
+    shop = write_files(world.directory / "shop", files)
+    await ann.control("POST", "sessions", {"go_sum": files["go.sum"], "project": str(shop)})
+    await wait_until(lambda: offered(ann) == {LIB, WIDGET})
+    days.append(35)
+    await wait_until(lambda: offered(ann) == {LIB})
+    shutil.rmtree(shop)
+    bob = await start(cluster, "bob", ann)
+    await wait_until(lambda: has_copy(bob, LIB))
+    world.upstream.remove(LIB)
+    ann.node.store.quarantine(LIB_ZIP, "damaged")
+    await wait_until(lambda: ann.node.store.pinned.files_for(LIB))
+    assert (has_copy(bob, WIDGET), protected(bob)) == (False, {LIB, WIDGET})
+
+
+async def test_full_nodes_do_not_rely_on_each_other_or_on_a_damaged_copy(world, cluster, monkeypatch):
+    world.publish(LIB, noise(200_000), recorded=False)
+    limits = {}
+    for importer in (build_ingest, build_replication):
+        monkeypatch.setattr(importer, "limit_in_bytes", lambda _limit, data: limits.get(data))
+    ann = await start(cluster, "ann")
+    await add_project(world, ann, LIB)
+    evict_quickly(world)
+    nodes = []
+    for name in ("bob", "cy", "dee", "eve"):
+        nodes.append(await start(cluster, name, ann, *nodes))
+    await wait_copies(ann, 5)
+    await cluster.stop(ann)
+    damaged, *intact = sorted(nodes, key=lambda node: node.node.node_id)  # It is asked first.
+    [file] = (file for file in damaged.node.store.pinned.files_for(LIB) if file.key == LIB_ZIP)
+    file.path.write_bytes(bytes(file.size))
+    limits.update({node.node.store.data: 100_000 for node in nodes})
+    await wait_until(lambda: not all(has_copy(node, LIB) for node in intact))
+    await cluster.stop(damaged)
+    holders = [node for node in intact if has_copy(node, LIB)]
+    for node in holders:
+        await wait_summary(node, lambda summary: summary["replication"]["last_copy_bytes"])
+    assert sum(has_copy(node, LIB) for node in holders) == 2
+
+
+async def test_node_confirms_only_what_the_team_knows_and_nothing_while_it_evicts(world, cluster):
+    world.publish(LIB, recorded=False), world.publish(NEW_LIB, recorded=False)
+    ann = await start(cluster, "ann")
+    await add_project(world, ann, LIB)
+    await add_project(world, ann, NEW_LIB, name="secret", local=True)
+    bob = await start(cluster, "bob", ann)
+    await wait_until(lambda: has_copy(bob, LIB) and has_copy(ann, NEW_LIB))
+    known, hidden = (Need(f"{module}.zip", go_sum(world, module).split()[2]) for module in (LIB, NEW_LIB))
+    mesh, needs = team_mesh(bob, TEAM.name), [hidden, known._replace(h1=hidden.h1), known]
+    for lines in (b"../x 1 \n", b"\xff" * 30_000 + b"\n"):
+        with pytest.raises(PeerError):
+            await mesh.links.request(ann.node.node_id, ConfirmKept(lines), deadline=trio.current_time() + 30)
+    assert await confirmations._ask(mesh, ann.node.node_id, needs) == [known]
+    async with ann.node.commands.projects.team._copier._disk_limiter.evicting:
+        with pytest.raises(PeerError, match="cannot confirm"):
+            await confirmations._ask(mesh, ann.node.node_id, needs)
+
+
+@pytest.mark.parametrize("lost", [["projects.json"], ["projects.json", "last-needs.json"]])
+async def test_damaged_lists_do_not_cost_a_lone_developer_a_last_copy(world, cluster, lost):
+    world.publish(WIDGET, noise(100_000)), world.publish(GADGET, noise(200_000))
+    ann = await cluster.start("ann", replicate="own")
+    data = ann.node.store.data
+    await add_project(world, ann, WIDGET, GADGET)
+    await wait_until(lambda: has_copy(ann, WIDGET) and has_copy(ann, GADGET) and (data / "last-needs.json").exists())
+    await cluster.stop(ann)
+    world.upstream.remove(WIDGET)
+    for name in lost:
+        (data / name).write_text("{")
+    evict_quickly(world)
+    ann = await cluster.start("ann", replicate="own", disk_limit=DiskLimit(50_000, None))
+    await wait_summary(ann, lambda summary: summary["replication"]["last_copy_bytes"])
+    assert (has_copy(ann, WIDGET), has_copy(ann, GADGET)) == (True, False)
+
+
+async def test_unreadable_record_is_not_taken_for_an_empty_one(world, monkeypatch):
+    def fail(path, *_):
+        raise last_copies.BrokenFile(path, "input/output error", "")
+
+    monkeypatch.setattr(last_copies, "read_json", fail)
+    async with world.node() as node:
+        with pytest.raises(StoreError, match="input/output"):
+            node.node.commands.projects.last_copies.interest({})
+
+
+def test_files_of_many_members_fit_in_a_bounded_number_of_sets(monkeypatch):
+    monkeypatch.setattr(team_needs, "MAX_NEEDS", 50)
+    needs = {f"{number:08x}": [Need(f"a.example/b@v1.0.{number}.zip")] for number in range(1, 101)}
+    sets = team_needs.sets_to_pass_on(needs).values()
+    assert sorted(len(item.needs) for item in sets) == [1] * 16 + [34, 50]
+    assert {need for item in sets for need in item.needs} == set().union(*needs.values())
