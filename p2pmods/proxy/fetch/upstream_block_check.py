@@ -113,7 +113,8 @@ class UpstreamBlockCheck:
         Raises VersionRefused if the version may not be served.
         """
         key = result.key
-        if key.kind is FileKind.ZIP and result.source not in (SourceKind.UPSTREAM, SourceKind.VCS):
+        is_download = result.source in (SourceKind.UPSTREAM, SourceKind.VCS)  # A background one may be weeks old.
+        if key.kind is FileKind.ZIP and (not is_download or self.needs_probe(key)):
             # `needs_probe` ignores private modules, but those from peers are probed
             is_probed = key.module in self._probes
             if has_waiting_client() and (is_probed or self.needs_probe(key)):
