@@ -3,6 +3,7 @@
 from typing import NotRequired, TypedDict
 
 from p2pmods.base.reports.modules import DeniedVersion
+from p2pmods.base.reports.projects import VanishedVersion
 
 
 class ToolchainReport(TypedDict):
@@ -21,6 +22,7 @@ class CheckReport(TypedDict):
     peer: list[str]  # the files that only a peer has
     nowhere: list[str]  # the files that nobody has
     denied: list[DeniedVersion]  # the versions that it needs and that the node refuses to serve
+    vanished: list[VanishedVersion] | None  # those that the upstream no longer serves; None if that is unknown
     holders: dict[str, list[str]] | None  # the peers that have each file in `peer`; None if no node is running
     toolchain: ToolchainReport | None
     builds: bool  # whether the project can build offline

@@ -4,7 +4,7 @@ from typing import Any, NotRequired, Required, TypedDict
 
 from p2pmods.base.reports.alarms import AlarmSummary
 from p2pmods.base.reports.common import SourceReport, TrafficReport
-from p2pmods.base.reports.projects import TeamUseReport
+from p2pmods.base.reports.projects import TeamUseReport, VanishedVersion
 
 
 class EvidenceReport(TypedDict, total=False):
@@ -124,7 +124,9 @@ class WhyReport(TypedDict):
     private: NotRequired[bool]  # whether the path is exempt from the checksum database
     compiled: NotRequired[list[CompiledPackage]]
     projects: NotRequired[list[str]]  # the directories of this machine's projects that use it
+    resting: NotRequired[list[str]]  # those of the resting projects that last used it
     team: NotRequired[TeamUseReport | None]
+    vanished: NotRequired[VanishedVersion | None]
 
 
 class CachedVersion(TypedDict):

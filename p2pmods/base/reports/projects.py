@@ -30,6 +30,32 @@ class ProjectReport(TypedDict):
     copies: CopiesReport | None  # None unless it is announced to a team
 
 
+class RestingProject(TypedDict):
+    """A project that has not been used for a long time. The node no longer reads it, so its readiness is unknown."""
+
+    directory: str
+    at: float
+    local: bool
+
+
+class VanishedVersion(TypedDict):
+    """A public version that the upstream no longer serves."""
+
+    module: str
+    version: str
+    projects: list[str]  # the directories of this machine's active projects that need it
+    resting: list[str]  # those of its resting projects
+    copies: int  # machines that keep the zip, including this one; Go's module cache does not count
+    here: bool  # whether this machine keeps it
+
+
+class VanishedReport(TypedDict):
+    """The vanished versions that projects need, and the response to `POST vanished`."""
+
+    count: int
+    versions: list[VanishedVersion]  # the fewest copies first; `status` has only the first of them
+
+
 class ReplicationReport(TypedDict):
     """The background work of a running node."""
 
@@ -39,12 +65,14 @@ class ReplicationReport(TypedDict):
     skipped: int  # teammates' projects for which `disk_limit` has no room
     problem: str | None  # why files that are missing are not being fetched
     code: str  # that of the problem
+    last_copy_bytes: NotRequired[int]  # the size of the protected last copies if they have filled the cache, else 0
 
 
 class ProjectsReport(TypedDict):
     """`projects --json`, and the response to `GET projects`."""
 
     projects: list[ProjectReport]
+    resting: NotRequired[list[RestingProject]]
     replication: NotRequired[ReplicationReport | None]
     unconfirmed: NotRequired[list[str] | None]  # see `Projects.unconfirmed`
 
@@ -61,6 +89,8 @@ class ProjectsSummary(TypedDict):
     min_online: int | None
     ready_directories: NotRequired[list[str]]  # most recently used first
     unready_directories: NotRequired[list[str]]  # includes the projects whose needs are unknown
+    resting: NotRequired[int]  # projects that no other key counts
+    vanished: NotRequired[VanishedReport]
     replication: ReplicationReport | None
     unconfirmed: NotRequired[list[str] | None]  # see `Projects.unconfirmed`
 

@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+import os
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final, Protocol
+
+from p2pmods.base.errors import StoreError
+from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
+from p2pmods.protocol.replication.needs import Need
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -14,7 +20,10 @@ if TYPE_CHECKING:
         ProjectsReport,
         ProjectsSummary,
         ReplicationReport,
+        RestingProject,
         TeamUseReport,
+        VanishedReport,
+        VanishedVersion,
     )
     from p2pmods.builds.projects.direct_files import GoRoutes
     from p2pmods.builds.projects.follower import Follower
@@ -23,11 +32,12 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.builds.projects.used_files import UsedFiles
     from p2pmods.go.gomod.module import FileKey, ModuleVersion
-    from p2pmods.protocol.replication.needs import Need
     from p2pmods.proxy.fetch.cache_contents import LocalFiles
     from p2pmods.store.store import Store
 
 MAX_MISSING_NAMES: Final = 5  # missing files that a report names for one project
+MAX_VANISHED: Final = 100  # versions that `status` lists
+RESTING_TIMEOUT: Final = 0.5  # seconds to find out whether the directory of a resting project still exists
 
 
 class TeamProjects(Protocol):
@@ -54,6 +64,7 @@ class ProjectReports:
     routes: GoRoutes
     team: TeamProjects | None  # None unless the node replicates with teams
     replication: Callable[[], ReplicationReport | None]
+    _visitor: DirectoryVisitor = field(default_factory=lambda: DirectoryVisitor(RESTING_TIMEOUT), init=False)
 
     def report(self, proxies: str = "") -> ProjectsReport:
         """Return `projects --json`, newest first. A deleted project is listed only if it was added by hand.
@@ -61,13 +72,18 @@ class ProjectReports:
         `proxies` are the `local_proxies` of the GOPROXY in the user's shell, which applies to every project.
         """
         reports = [report for report in self._reports(proxies) if report["added"] or report["exists"]]
-        return {"projects": reports, "replication": self.replication(), "unconfirmed": self.projects.unconfirmed()}
+        return {
+            "projects": reports,
+            "resting": self._resting(),
+            "replication": self.replication(),
+            "unconfirmed": self.projects.unconfirmed(),
+        }
 
     def summary(self) -> ProjectsSummary:
         """Return `projects` of `status --json`."""
         reports = [report for report in self._reports() if report["exists"]]
         copies = [report["copies"] for report in reports if report["copies"] is not None]
-        return {
+        summary: ProjectsSummary = {
             "count": len(reports),
             "ready": sum(not report["missing"] for report in reports),
             "ready_directories": [report["directory"] for report in reports if not report["missing"]],
@@ -79,7 +95,62 @@ class ProjectReports:
             "min_online": min((item["online"] for item in copies), default=None),
             "replication": self.replication(),
             "unconfirmed": self.projects.unconfirmed(),
+            "resting": len(self._resting()),
         }
+        with suppress(StoreError):  # The other keys do not depend on the record of last needs.
+            summary["vanished"] = self.vanished()
+            del summary["vanished"]["versions"][MAX_VANISHED:]
+        return summary
+
+    def resting_users(self, module: ModuleVersion) -> list[str]:
+        """Return the sorted directories of the resting projects whose builds last used `module`."""
+        name = f"{module}.zip"
+        users = (project for project in self.projects.resting() if any(need.name == name for need in project.build))
+        return sorted(project.directory for project in users)
+
+    def vanished(self, modules: Iterable[ModuleVersion] | None = None) -> VanishedReport:
+        """Return the vanished versions among `modules`, or else among the needed ones. Blocked ones are left out."""
+        names = self.store.vanished.names()
+        if modules is not None:
+            names &= {f"{module}.zip" for module in modules}
+        elif names:
+            names &= {need.name for need in self.last_copies.needed()}
+        needs = [Need(name) for name in sorted(names) if not self.inventory.is_refused(name)]
+        if not needs:
+            return {"count": 0, "versions": []}
+        active = _users(self.projects.all(), names)
+        resting = _users(self.projects.resting(), names)
+        stored = self.store.filter_stored([need.key for need in needs])
+        holders = self.last_copies.other_holders(needs)
+        versions: list[VanishedVersion] = [
+            {
+                "module": need.path,
+                "version": need.key.module.version,
+                "projects": active[need.name],
+                "resting": resting[need.name],
+                "copies": len(holders[need]) + (need.key in stored),
+                "here": need.key in stored,
+            }
+            for need in needs
+        ]
+        versions.sort(key=lambda item: (item["copies"], not item["projects"], not item["resting"]))
+        return {"count": len(versions), "versions": versions}
+
+    def _resting(self) -> list[RestingProject]:
+        """Return the resting projects, except those whose directories are known to be gone."""
+        projects = self.projects.resting()
+        deleted = set[str]()
+
+        def visit(directory: str) -> None:
+            if not os.path.lexists(directory):
+                deleted.add(directory)
+
+        self._visitor.visit_all([project.directory for project in projects], visit)
+        return [
+            {"directory": project.directory, "at": project.at, "local": project.is_local}
+            for project in projects
+            if project.directory not in deleted
+        ]
 
     def _reports(self, proxies: str = "") -> list[ProjectReport]:
         self.follower.check_trees()  # A go.sum may have changed a moment ago.
@@ -131,3 +202,12 @@ class ProjectReports:
             return set()
         modes = [replace(mode, proxies=proxies or mode.proxies) for mode in project.modes]
         return set(self.routes.missing(modes, project.build))
+
+
+def _users(projects: Iterable[KnownProject], names: frozenset[str]) -> dict[str, list[str]]:
+    """Return the directories of the projects that need each of the files `names`, on any branch."""
+    users: dict[str, list[str]] = {name: [] for name in names}
+    for project in projects:
+        for name in names.intersection(need.name for need in (*project.listed, *project.fetched, *project.rest)):
+            users[name].append(project.directory)
+    return users

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
         VerifyReport,
         WhyReport,
     )
-    from p2pmods.base.reports.projects import ProjectsReport
+    from p2pmods.base.reports.projects import ProjectsReport, VanishedReport
     from p2pmods.base.reports.sessions import OpenedSession
     from p2pmods.base.reports.status import ShareReport, StatusReport
 
@@ -68,6 +68,8 @@ class TypedClient(ABC):
     def post(self, path: Literal["prove"], body: object) -> ProveReport: ...
     @overload
     def post(self, path: Literal["check"], body: object) -> LocationsReport: ...
+    @overload
+    def post(self, path: Literal["vanished"], body: object) -> VanishedReport: ...
     @overload
     def post(self, path: Literal["import"], body: object, *, timeout: float = ...) -> ImportReport: ...
     @overload

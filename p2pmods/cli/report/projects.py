@@ -25,13 +25,22 @@ def project_lines(report: ProjectsReport, *, is_running: bool, needs_start: bool
         notes.append(f"{damage.text}.")
         notes += [f"Not confirmed yet: {printable(directory, 1000)}" for directory in unconfirmed]
         notes += hint_lines(damage.advice)
-    if not projects:
+    resting = report.get("resting", [])
+    if not projects and not resting:
         advice = f"build a project, or run `{suggest('projects add')}` in its directory" * (unconfirmed is None)
         return ["No projects are known yet.", *notes, *hint_lines(advice)]
     rows = [
         (printable(item["directory"], 1000), _readiness(item), _copies(item, is_running=is_running), _use(item))
         for item in projects
     ]
+    rows += [
+        (printable(item["directory"], 1000), "resting", "local only" if item["local"] else "-", ago(item["at"]))
+        for item in resting
+    ]
+    if resting:
+        notes.append(
+            "The node downloads nothing for a resting project, and does not check it, until you build it again."
+        )
     readable = [item for item in projects if item.get("exists") and not item.get("problem")]
     is_missing = any(item["missing"] > item.get("refused", 0) for item in readable)
     advice = f"to download a project's missing files now, run `{suggest('get .')}` in its directory" * is_missing
@@ -91,7 +100,9 @@ def _team_work(replication: ReplicationReport | None) -> list[str]:
 def projects_text(summary: ProjectsSummary) -> str:
     """Return the row of `status`."""
     count, replication = summary["count"], summary["replication"]
-    parts = [f"{summary['ready']:,} of {plural(count, 'project')} can build offline" if count else "none known yet"]
+    resting = summary.get("resting", 0)
+    none = "none in use" if resting else "none known yet"
+    parts = [f"{summary['ready']:,} of {plural(count, 'project')} can build offline" if count else none]
     if (copies := summary["min_copies"]) is not None and copies > 1:
         which = (
             "it" if count == 1 else "each" if summary["announced"] == count else f"{summary['announced']:,} of them"
@@ -99,6 +110,8 @@ def projects_text(summary: ProjectsSummary) -> str:
         parts.append(f"the team has {copies:,}{' or more' * (summary['announced'] > 1)} copies of {which}")
     if summary["partial"]:
         parts.append(f"{summary['partial']:,} only partly replicated")
+    if resting:
+        parts.append(f"{resting:,}{' more' if count else ''} resting")
     if replication is not None and (not count or replication["skipped"]):
         parts += [f"this machine {text}" for text in _team_work(replication)]
     if replication is not None and replication["problem"]:

@@ -17,6 +17,7 @@ from p2pmods.cli.report.mesh import (
     uploads_text,
 )
 from p2pmods.cli.report.projects import projects_text
+from p2pmods.cli.report.vanished import vanished_lines
 from p2pmods.cli.terminal.module_counts import join_with_and
 from p2pmods.cli.terminal.output import (
     FailureLine,
@@ -44,6 +45,7 @@ if TYPE_CHECKING:
     )
 
 MAX_PROBLEMS: Final = 2  # `--verbose` lists all of them.
+MAX_VANISHED: Final = 5
 MAX_PATTERNS_LENGTH: Final = 60
 
 
@@ -74,7 +76,13 @@ def summary_lines(report: StatusReport, next_step: str) -> list[str]:
     if (more := len(verdict["attention"]) - MAX_PROBLEMS) > 0:
         problems.append(f"Run `{suggest('status --verbose')}` to see {plural(more, 'more problem')}.")
     problems += docker_hints(report)
-    return [*verdict_lines(report, next_step), "", *table(rows), *(["", *problems] if problems else [])]
+    footer = ["", *problems] if problems else []
+    return [*verdict_lines(report, next_step), "", *table(rows), *vanished_section(report, MAX_VANISHED), *footer]
+
+
+def vanished_section(report: StatusReport, limit: int) -> list[str]:
+    """Return the lines on vanished versions. They are not among the problems, because builds still work."""
+    return vanished_lines(report["projects"].get("vanished"), limit) if "projects" in report else []
 
 
 def verdict_lines(report: StatusReport, next_step: str) -> list[str]:
@@ -93,7 +101,11 @@ def problem_lines(problems: list[AttentionItem]) -> list[str]:
 def project_rows(report: StatusReport) -> list[tuple[str, str]]:
     """Return the row on the projects, unless there is nothing to say."""
     summary = report.get("projects")
-    if summary is None or not (summary["count"] or (summary["replication"] and summary["replication"]["kept"])):
+    if summary is None:
+        return []
+    if not (
+        summary["count"] or summary.get("resting") or (summary["replication"] and summary["replication"]["kept"])
+    ):
         return []
     return [("Projects", projects_text(summary))]
 

@@ -27,6 +27,7 @@ STATIC_FILES: Final = {
     "/-/page.css": ("page.css", "text/css; charset=utf-8"),
     "/-/page.js": ("page.js", "text/javascript; charset=utf-8"),
     "/-/benefit.js": ("benefit.js", "text/javascript; charset=utf-8"),
+    "/-/projects.js": ("projects.js", "text/javascript; charset=utf-8"),
     "/-/format.js": ("format.js", "text/javascript; charset=utf-8"),
     "/-/icon.svg": ("icon.svg", "image/svg+xml"),
 }

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.dashboard import RefusedReport
     from p2pmods.base.reports.mesh import InviteReport, JoinReport, SwarmReport, SwarmsReport
     from p2pmods.base.reports.modules import CleanReport, RemovalReport, SearchReport, VerifyReport, WhyReport
-    from p2pmods.base.reports.projects import ProjectsReport
+    from p2pmods.base.reports.projects import ProjectsReport, VanishedReport
     from p2pmods.base.reports.refusals import RefusalsReport
     from p2pmods.base.reports.rotation import RotationReport
     from p2pmods.base.reports.status import StatusReport
@@ -119,11 +119,14 @@ async def _why(node: CommandTarget, request: ControlRequest) -> WhyReport:
     reports = node.commands.projects
     projects = await trio.to_thread.run_sync(reports.projects.using, module)
     team = None if reports.team is None else await trio.to_thread.run_sync(reports.team.team_use, module)
-    build = partial(why_report, node.commands.store, module, cooldown, is_needed=team is not None)
+    vanished = (await trio.to_thread.run_sync(reports.vanished, [module]))["versions"]
+    build = partial(why_report, node.commands.store, module, cooldown, is_needed=bool(team or vanished))
     report = await trio.to_thread.run_sync(build)
     if report is None:
         raise UnknownResource(f"{module} is not in the cache")
     report["projects"], report["team"] = projects, team
+    report["resting"] = await trio.to_thread.run_sync(reports.resting_users, module)
+    report["vanished"] = vanished[0] if vanished else None
     report["private"] = node.commands.is_unverifiable(module.path)
     if compiled := await trio.to_thread.run_sync(who_compiled, node.commands.store.data, str(module)):
         report["compiled"] = compiled
@@ -156,6 +159,11 @@ async def _refusals(node: CommandTarget, request: ControlRequest) -> RefusalsRep
 @route("GET", "projects", allows_dashboard=True)
 async def _projects(node: CommandTarget, request: ControlRequest) -> ProjectsReport:
     return await trio.to_thread.run_sync(node.commands.projects.report, request.query.get("proxies", ""))
+
+
+@route("POST", "vanished")
+async def _vanished(node: CommandTarget, request: ControlRequest) -> VanishedReport:
+    return await trio.to_thread.run_sync(node.commands.projects.vanished, await request.body.modules())
 
 
 @route("POST", "projects")

@@ -17,6 +17,7 @@ from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.support.wait import WebDriverWait
 
 from p2pmods.builds.buildcache.service import BuildCache
+from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.sessions.go_sessions import GoSessions
 from p2pmods.builds.sessions.session_stats import SessionStats
 from p2pmods.go.gomod.info import Info, format_info
@@ -244,6 +245,23 @@ async def test_the_first_screen_shows_the_projects_and_who_cannot_supply_modules
         assert page.text().count(f"laptop-{size - 1}") == 1
         assert page.run("return document.querySelectorAll('#members tbody tr').length") == size
         assert page.run("return document.documentElement.scrollHeight") < 2000
+        assert page.problems() == []
+
+
+@pytest.mark.limits(projects=ProjectLimits(project_ttl=0))
+async def test_dashboard_shows_resting_projects_and_many_vanished_versions(
+    world: World, page: Page, tmp_path: Path
+) -> None:
+    modules = [ModuleVersion(f"example.org/gone{number}", "v1.0.0") for number in range(300)]
+    async with world.node() as node:
+        await node.control("POST", "projects", {"action": "use", **session_request(tmp_path / "shop", *modules)})
+        node.node.store.vanished.add(f"{module}.zip" for module in modules)
+        await open_page(page, node)
+        await in_thread(page.wait_text, "300 versions", "#vanished-summary")
+        assert f"{modules[0]}\tshop (resting)\tno known copy" in page.text("#vanished")
+        assert page.run("return document.querySelectorAll('#vanished tbody tr').length") == 100
+        assert "shop\tresting" in page.text("#projects")
+        assert page.text("#projects-summary") == ""
         assert page.problems() == []
 
 

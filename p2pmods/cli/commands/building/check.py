@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from p2pmods.base.errors import StoreInUse, UserError, printable
+from p2pmods.base.errors import P2pmodsError, StoreInUse, UserError, printable
 from p2pmods.base.problems import Code
 from p2pmods.base.suggested_commands import quoted, suggest
 from p2pmods.base.system.state_files import BrokenFile
@@ -35,8 +35,9 @@ from p2pmods.builds.projects.required_files import (
 from p2pmods.builds.projects.working_tree import needs_of
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.limits import LIMITS
+from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.sessions import FILES_PER_REQUEST, open_session
-from p2pmods.cli.client.settings_and_store import data_directory, load_settings
+from p2pmods.cli.client.settings_and_store import NoStore, data_directory, load_settings
 from p2pmods.cli.commands.building.projects import record_use
 from p2pmods.cli.go.offline_proxy_server import local_proxy
 from p2pmods.cli.go.package_loader import GoLoader
@@ -45,6 +46,7 @@ from p2pmods.cli.options import complete_files, data_option, json_option
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import short_node_id
 from p2pmods.cli.report.projects import not_restored_note, start_advice
+from p2pmods.cli.report.vanished import vanished_lines
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.module_counts import count_files, count_parts, counted_files, join_with_and
 from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, first_few, hint_lines, plural, table, warn
@@ -69,6 +71,7 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.cli_json_output import CheckReport
     from p2pmods.base.reports.mesh import SwarmReport
     from p2pmods.base.reports.modules import DeniedVersion, LocationsReport
+    from p2pmods.base.reports.projects import VanishedReport
     from p2pmods.builds.projects.direct_files import GoRoutes
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config import Config
@@ -155,6 +158,7 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
         if not str(mode) and directory.samefile(files.directory):  # Otherwise the user asks about one build.
             verdict = _with_earlier_builds(verdict, files, routes, mode)
     record_use(directory, data_dir)
+    vanished = _find_vanished(data_dir, verdict.required)
     if as_json:
         name, file = verdict.required.toolchain, verdict.required.toolchain_file
         report: CheckReport = {
@@ -164,6 +168,7 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
             "peer": verdict.states["peer"],
             "nowhere": verdict.states["nowhere"],
             "denied": list(verdict.denied),
+            "vanished": None if vanished is None else vanished["versions"],
             "holders": verdict.holders,
             "toolchain": None if name is None else {"name": name, "file": str(file)},
             "builds": verdict.builds,
@@ -173,13 +178,26 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
         echo_json(report)
     else:
         holders = {node for nodes in (verdict.holders or {}).values() for node in nodes}
-        for line in format_verdict(verdict, directory, unambiguous_names(read_names(data_dir), holders)):
-            echo(line)
+        lines = format_verdict(verdict, directory, unambiguous_names(read_names(data_dir), holders))
         if verdict.builds and routes.is_workstation and find_node(data_dir) is None:
             stopped = shell_route(routes, is_running=False)
             if any(stopped.lacks(Need(str(key))) for key in verdict.required.all):
-                echo(f"hint: {start_advice()}")
+                lines.append(f"hint: {start_advice()}")
+        for line in (*lines, *vanished_lines(vanished, MAX_SHOWN)):
+            echo(line)
     return EXIT_READY if verdict.builds else EXIT_NOT_READY
+
+
+def _find_vanished(data: Path, required: RequiredFiles) -> VanishedReport | None:
+    """Return the required versions that the upstream no longer serves, or None if the node cannot tell."""
+    modules = [str(key.module) for key in required.all if key.kind is FileKind.ZIP]
+    try:
+        with connect_to_node(data) as node:
+            return node.post("vanished", {"modules": modules})
+    except NoStore:
+        return {"count": 0, "versions": []}
+    except P2pmodsError:  # An older node lacks the route, which must not change the result of the check.
+        return None
 
 
 @contextmanager

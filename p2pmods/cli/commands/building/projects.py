@@ -32,9 +32,9 @@ if TYPE_CHECKING:
 @data_option
 @json_option
 def show(data: Path | None, *, as_json: bool) -> None:
-    """The node learns of a project when you build it, and keeps the modules that it needs until 30 days after its
-    last use. In a team, teammates keep copies too. Without a subcommand, shows whether each project can build offline
-    and how many complete copies the team has.
+    """The node learns of a project when you build it, and keeps the modules that it needs. After 30 days without
+    use, the project rests and causes no more downloads. In a team, teammates keep copies too. Without a subcommand,
+    shows whether each project can build offline and how many complete copies the team has.
 
     Examples:
       p2pmods projects
@@ -43,7 +43,7 @@ def show(data: Path | None, *, as_json: bool) -> None:
     if has_subcommand(data=data):
         return
     directory = data_directory(data)
-    report: ProjectsReport = {"projects": [], "replication": None, "unconfirmed": None}
+    report: ProjectsReport = {"projects": [], "resting": [], "replication": None, "unconfirmed": None}
     with suppress(NoStore), connect_to_node(directory) as node:
         report = node.get("projects", {"proxies": shell_proxies()})
         if "replication" not in report:
@@ -105,12 +105,12 @@ def remove(directory: Path, data: Path | None) -> None:
     """
     root = Path(os.path.abspath(directory))  # noqa: PTH100  # It must not follow symbolic links.
     with connect_to_node(data_directory(data)) as node:
-        before = {project["directory"] for project in node.get("projects")["projects"]}
+        before = _directories(node.get("projects"))
         roots = [root]
         if str(root) not in before and root.is_dir():
             roots = [_find(build).directory for build in _builds(root)]
         responses = [node.post("projects", {"action": "remove", "project": str(item)}) for item in roots]
-        after = {project["directory"] for project in node.get("projects")["projects"]}
+        after = _directories(node.get("projects"))
     root = roots[-1]
     for other in sorted(before - after - {str(root)}):
         echo(f"Removed {printable(other, 1000)}.")
@@ -118,6 +118,11 @@ def remove(directory: Path, data: Path | None) -> None:
     if not responses[-1]["removed"] and not root.is_dir():
         raise UserError(f"no project is known in {shown}", hint=f"list the projects with `{suggest('projects')}`")
     echo(f"Removed {shown}. It stays removed until you run `{suggest('projects add')}` there.")
+
+
+def _directories(report: ProjectsReport) -> set[str]:
+    active = {project["directory"] for project in report["projects"]}
+    return active | {project["directory"] for project in report.get("resting", [])}
 
 
 def record_use(directory: Path, data: Path) -> None:

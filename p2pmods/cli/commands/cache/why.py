@@ -20,6 +20,7 @@ from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.modules.targets import parse_module_version
 from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.report.mesh import echo_with_names, source_text
+from p2pmods.cli.report.vanished import copies_text, project_names, vanished_advice
 from p2pmods.cli.terminal.output import (
     FailureLine,
     date,
@@ -141,6 +142,10 @@ def format_why(report: WhyReport) -> list[str]:
     name = f"{printable(report['module'])}@{printable(report['version'])}"
     lines = [name]
     advice = []
+    vanished = report.get("vanished")
+    if vanished is not None:
+        lines += _block("Vanished: the upstream no longer serves this version", [("Kept as", copies_text(vanished))])
+        advice += vanished_advice([vanished])
     if cooldown := report.get("cooldown"):
         rows = [
             ("Age", _age_text(cooldown)),
@@ -169,7 +174,7 @@ def format_why(report: WhyReport) -> list[str]:
         advice += _unblock_advice(mark["state"], name)
     team = report.get("team")
     users = [
-        *labeled("Your projects", [printable(directory, 1000) for directory in report.get("projects", [])]),
+        *labeled("Your projects", project_names(vanished or report)),
         *labeled("Needed by", list(map(printable, team["need"] if team else []))),
         *labeled("Copies on", list(map(printable, team["have"] if team else []))),
     ]

@@ -43,6 +43,7 @@ from p2pmods.cli.report.status_summary import (
     route_texts,
     saved_text,
     summary_lines,
+    vanished_section,
     verdict_lines,
 )
 from p2pmods.cli.terminal.output import (
@@ -91,6 +92,7 @@ if TYPE_CHECKING:
 
 
 MAX_SHOWN = 5  # Maximum number of commands, failures and alarms to print. --json lists all of them.
+MAX_VANISHED = 100  # Maximum number of vanished versions that --verbose prints.
 HINT_MARKER = "replicate.hinted"  # The file in the data directory that exists once the user has seen the hint.
 _SUMDB_STATES = {"unreached": "not contacted yet", "frozen": "frozen because it signed conflicting trees"}
 
@@ -253,6 +255,7 @@ def format_status(report: StatusReport, data: Path, advice: str = "") -> list[st
     return [
         *verdict_lines(report, advice),
         *sections(groups),
+        *vanished_section(report, MAX_VANISHED),
         *(["", *footer] if footer else []),
         *_command_lines(report.get("commands", [])),
         *_failure_lines(report["failures"]),
@@ -313,7 +316,7 @@ def _disk_usage(held: CacheReport) -> str:
     shared = f", plus {size(linked)} shared with Go's module cache" if linked else ""
     if held["limit"] is None:
         return f"{size(used)}{shared}"
-    over = "; evicting the least recently used modules to free space" if held["over"] else ""
+    over = "; evicting what can be replaced" if held["over"] else ""
     return f"{size(used)} of {size(held['limit'])} ({used / held['limit']:.0%}{over}){shared}"
 
 

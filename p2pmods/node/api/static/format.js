@@ -90,3 +90,8 @@ export function shellQuote(text) {
   if (sanitize(text) !== text) return null;
   return /^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 }
+
+/** Show a section's answer beside its title. */
+export function drawAnswer(id, isGood, text) {
+  fill(id, [isGood, text], () => el(isGood ? "span.in" : "span.out", text));
+}

@@ -3,8 +3,9 @@
 
 import { drawBenefit } from "./benefit.js";
 import {
-  $, ago, command, count, displayName, duration, el, fill, sanitize, shellQuote, size, table, withCode,
+  $, ago, command, count, displayName, drawAnswer, duration, el, fill, sanitize, size, table, withCode,
 } from "./format.js";
+import { drawProjects, drawVanished, keptText } from "./projects.js";
 
 const API = "/-/api/v1/";
 const STORAGE_KEY = "p2pmods-key"; // in the tab's session storage
@@ -408,46 +409,6 @@ function commandRow({ at, command: name, count: times, directory, zips, go_mods,
   );
 }
 
-function copiesText({ copies, local }) {
-  if (!copies) return local && "local only";
-  if (!copies.total) return "no complete copy";
-  const total = copies.total === 1 ? "only on this machine" : `${copies.total} copies, ${copies.online} online`;
-  return `${total}${copies.partial ? ", partly replicated" : ""}`;
-}
-
-/** Show a section's answer beside its title. */
-function drawAnswer(id, isGood, text) {
-  fill(id, [isGood, text], () => el(isGood ? "span.in" : "span.out", text));
-}
-
-/** Say whether a project can build offline and, if not, why and what to run. */
-function readiness({ directory, modules, missing, refused = 0, refusal, problem }) {
-  if (!missing) return el("span.in", `ready, ${count(modules, "module")}`);
-  const absent = missing - refused; // `get` cannot download a refused file
-  const path = !problem && absent ? shellQuote(directory) : null;
-  return [
-    el("span.out", problem ? `unknown: ${problem}` : refusal || `${count(absent, "file")} missing`),
-    refusal && absent ? el("span.line", `${count(absent, "other file")} missing`) : null,
-    path ? command(hint(`get ${path}`)) : null,
-  ];
-}
-
-function drawProjects(report) {
-  const projects = report.projects.filter(({ exists }) => exists).sort((a, b) => !a.missing - !b.missing);
-  const unready = projects.filter(({ missing }) => missing).length;
-  const answer = `${projects.length - unready} of ${count(projects.length, "project")} can build offline.`;
-  drawAnswer("projects-summary", !unready, projects.length ? answer : "");
-  const row = (project) => [
-    project.directory.split(/[\\/]/).pop(),
-    readiness(project),
-    copiesText(project) || "–",
-    el("span.soft", { title: project.directory }, project.directory),
-  ];
-  const none = ["No projects yet. Build one, or run this in its directory:", command(hint("projects add"))];
-  const head = ["Project", "Offline build", "Copies", "Directory"];
-  fill("projects", projects, () => table(head, projects.map(row), none));
-}
-
 /** Return why a member cannot supply modules to the team, or null if it can. */
 function whyNotSupplying({ is_self, is_online, has_left, last_seen, not_uploading }) {
   if (has_left) return "has left";
@@ -602,7 +563,7 @@ const EVIDENCE_TEXTS = {
   published: ({ publisher }) => `published on this node by ${publisher}`,
 };
 
-function whyDetails({ files, pinned, refused, marks, cooldown, compiled = [] }, isPrivate) {
+function whyDetails({ files, pinned, refused, marks, cooldown, vanished, compiled = [] }, isPrivate) {
   const unverified = isPrivate ? "private, so the checksum database cannot verify it" : "not verified yet";
   const rows = [];
   for (const { name, size: bytes, source: from, evidence, h1 } of files) {
@@ -617,6 +578,7 @@ function whyDetails({ files, pinned, refused, marks, cooldown, compiled = [] }, 
   const compilers = compiled.map(({ by }) => by.map(peerName).join(", ") || "this machine");
   for (const who of new Set(compilers))
     rows.push(["compiled", `${count(compilers.filter((other) => other === who).length, "package")} by ${who}`]);
+  if (vanished) rows.push(["vanished", `the upstream no longer serves it; ${keptText(vanished)}`]);
   if (cooldown) rows.push(["cooldown", `hidden from version lists until ${cooldown.until}`]);
   for (const { state, at, reason } of marks)
     rows.push([MARK_TEXTS[state] ?? state, [ago(at), reason].filter(Boolean).join(": ")]);
@@ -742,7 +704,8 @@ async function refresh() {
   if (measuredAt >= (inputs === statusInputs ? nextStatusAt : earliestStatusAt)) {
     statusInputs = inputs;
     status = await get("status");
-    drawProjects(await get("projects"));
+    drawProjects(await get("projects"), hint);
+    drawVanished(status.projects?.vanished, hint);
     teamReports = (await get("teams")).teams;
     const interval = rates.size ? ACTIVE_STATUS_INTERVAL : IDLE_STATUS_INTERVAL;
     earliestStatusAt = performance.now() + (performance.now() - measuredAt) * LOAD_DIVISOR;

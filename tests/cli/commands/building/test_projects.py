@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import time
 
 import pytest
 import trio
@@ -62,6 +63,26 @@ async def test_choices_cover_nested_modules_even_if_the_workspace_is_elsewhere(h
     assert [item["local"] for item in await listed(sandbox.p2pmods)] == [True] * 3
     assert f"Removed {project / 'tools'}." in (await sandbox.p2pmods("projects", "remove", project)).out
     assert "not announced" not in (await sandbox.p2pmods("projects", "add", project)).out
+
+
+@pytest.mark.slow
+@pytest.mark.go
+async def test_commands_name_vanished_versions_and_resting_projects_without_a_node(home, monkeypatch):
+    sandbox = Sandbox(home)
+    project = sandbox.project(GREET, COLOR)
+    async with sandbox.upstream.running():
+        assert (await sandbox.p2pmods("get", ".", cwd=project)).status == 0
+    (sandbox.data / "vanished.json").write_text(json.dumps({"zips": [f"{GREET}.zip", f"{NEWER}.zip"]}))
+    now = time.time
+    monkeypatch.setattr(time, "time", lambda: now() + 40 * 86400)
+    assert f"{project}  resting" in (await sandbox.p2pmods("projects")).out
+    for command in (["status"], ["status", "--verbose"], ["why", str(GREET)], ["check", project]):
+        result = await sandbox.p2pmods(*command)
+        assert result.status == 0
+        for fact in (str(GREET), str(project), "1 copy", "hint: upgrade or replace"):
+            assert fact in result.out
+        assert ("(resting)" in result.out) == (command[0] != "check")  # A check is a use.
+        assert str(NEWER) not in result.out  # No project needs it.
 
 
 async def readiness(sandbox, project, **env):
