@@ -132,7 +132,8 @@ class _PatientProofLimits:
 
     @property
     def client_wait(self) -> float:
-        is_broken = any(rule.times and rule.part in "/sumdb/lookup/" for rule in self.upstream._fault_rules)
+        parts = [rule.part for rule in self.upstream._fault_rules if rule.times]
+        is_broken = any(part in "/sumdb/lookup/" or "/tile/" in part for part in parts)
         return self.limits.client_wait if is_broken else max(self.limits.client_wait, HEALTHY_LOOKUP_TIMEOUT)
 
 

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 SumdbHandler = Callable[[str], tuple[int, bytes]]
 
 _MAX_HEAD: Final = 16 << 10
+_TLS_HANDSHAKE: Final = b"\x16\x03"  # A real HTTP server rejects this at once.
 _RANGE: Final = re.compile(r"bytes=([0-9]+)-([0-9]*)|bytes=-([0-9]+)")
 FIRST_BYTE: Final = "bytes=0-0"
 
@@ -199,7 +200,7 @@ async def _read_request(stream: trio.abc.Stream, buffer: bytearray) -> FakeReque
         if not data:
             return None
         buffer += data
-        if len(buffer) > _MAX_HEAD:
+        if len(buffer) > _MAX_HEAD or buffer.startswith(_TLS_HANDSHAKE):
             raise _Hangup
     head, _, rest = bytes(buffer).partition(b"\r\n\r\n")
     buffer[:] = rest

@@ -27,7 +27,7 @@ async def test_a_lookup_restarts_the_stalled_tile_that_it_waits_for(world):
 
 
 @on_linux
-@pytest.mark.limits(upstream=UpstreamLimits(connect_timeout=2))
+@pytest.mark.limits(upstream=UpstreamLimits(connect_timeout=0.4, unresponsive_timeout=0.3))
 async def test_get_does_not_wait_for_an_info_file_during_an_outage(world, monkeypatch):
     with unresponsive_listener() as host:
         async with world.node(upstream=url_of(host)) as node:

@@ -27,6 +27,7 @@ from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from p2pmods.protocol.transfer.messages import PIECE_SIZE, ZIP, Follow, GetFile, GetPieces, ZipName
 from p2pmods.sources.upstream import file_url
 from p2pmods.sources.upstream.file_url import file_path
+from p2pmods.sources.upstream.limits import UpstreamLimits
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.store.trust import evidence
 from p2pmods.testing.modzips import make_module_zip
@@ -513,6 +514,7 @@ async def test_provider_of_a_zip_also_sends_its_record(
     assert world.request_count("/lookup/") == 1
 
 
+@pytest.mark.limits(upstream=UpstreamLimits(retry_delay=0.01))  # The retries of a lookup take seconds otherwise.
 async def test_without_database_nobody_waits_for_a_fetcher(world: World, cluster: Cluster) -> None:
     world.publish()
     nodes = await start_nodes(cluster, 3)
