@@ -35,6 +35,7 @@ from p2pmods.sources.upstream.vcs.client import VersionControl
 from tests.clocks import IdleClock
 from tests.leaks import LeakWatch
 from tests.polling import TIMEOUT
+from tests.variants import redundant_variants
 from tests.world import World, limits_of, open_world
 
 if TYPE_CHECKING:
@@ -271,6 +272,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(pytest.mark.quick)
         for mark in item.iter_markers("posix" if os.name == "nt" else "windows"):
             item.add_marker(pytest.mark.skip(reason=f"{mark.name} only: {mark.args[0]}"))
+    for item in redundant_variants(items):
+        item.add_marker(pytest.mark.long)
     yield
     if (seed := config.getoption("shuffle")) is not None:
         items.sort(key=lambda item: _shuffled_position(item, seed))

@@ -227,6 +227,7 @@ def test_exit_status_identifies_the_terminating_signal(
 @pytest.mark.slow
 @pytest.mark.posix("Windows has no termination signals")
 @pytest.mark.parametrize("signal_name", ["SIGTERM", "SIGHUP", "SIGINT"])
+@pytest.mark.first_variant
 def test_terminated_command_leaves_no_temporary_files(signal_name: str, tmp_path: Path) -> None:
     number = getattr(signal, signal_name)
     scratch = tmp_path / "scratch"

@@ -112,6 +112,7 @@ async def test_team_is_tried_before_the_public_swarm(world: World, cluster: Clus
     ],
     ids=["one team", "two teams and a stranger", "overlapping teams"],
 )
+@pytest.mark.first_variant
 async def test_nodes_in_several_swarms_share_one_upstream_download(
     world: World, cluster: Cluster, size: int, memberships: list[str]
 ) -> None:

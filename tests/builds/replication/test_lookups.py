@@ -49,6 +49,7 @@ async def copy_lib(world, cluster):
 @pytest.mark.go
 @pytest.mark.limits(search=SearchLimits(peer_download_wait=0))
 @pytest.mark.parametrize("place", ["public on a teammate", "private on a teammate", "own copy", "teammate's copy"])
+@pytest.mark.first_variant
 async def test_tool_with_a_newer_release_runs_but_latest_does_not_downgrade(world, cluster, place):
     module = WIDGET if place.startswith("public") else LIB
     if "copy" in place:

@@ -201,6 +201,7 @@ async def test_member_that_needs_none_is_a_copy_without_a_download(world, cluste
 
 @pytest.mark.slow
 @pytest.mark.parametrize("obstacle", ["disk", "denied", "unrecorded"])
+@pytest.mark.first_variant
 async def test_member_that_lacks_its_toolchain_is_no_copy(world, cluster, old_go, obstacle):
     world.publish(TOOLCHAIN, recorded=obstacle != "unrecorded")
     settings = {"disk": {"disk_limit": DiskLimit(10 << 20, None)}, "denied": {"deny": TOOLCHAIN.path}}

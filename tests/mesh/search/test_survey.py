@@ -39,6 +39,7 @@ def _nobody_has_neighbors(monkeypatch):
 
 @pytest.mark.parametrize("is_old", [False, True], ids=["current holder", "holder without surveys"])
 @pytest.mark.parametrize(("holder_name", "requester_name"), [("bob", "cid"), ("leo", "cid"), ("leo", "mia")])
+@pytest.mark.first_variant
 async def test_version_is_found_right_after_it_was_missing(world, cluster, holder_name, requester_name, is_old):
     ann = await start(cluster, "ann", offline=True)
     holder = await start_behind(cluster, holder_name, ann, offline=True)

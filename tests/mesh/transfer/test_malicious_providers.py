@@ -190,6 +190,7 @@ SLOW = {"silent": never_responding, "a head and no more": sending(FileHead(None,
 
 @SHORT_TIMEOUTS
 @pytest.mark.parametrize("way", list(SLOW))
+@pytest.mark.first_variant
 async def test_upstream_is_used_when_the_fetcher_is_too_slow(pair: HostilePair, way: str) -> None:
     module, other = pair.next_version(), pair.next_version()
     pair.eve.pretend_to_fetch()

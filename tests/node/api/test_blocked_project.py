@@ -27,6 +27,7 @@ pytestmark = [
 @pytest.mark.parametrize(
     ("owner", "name"), [(go_sessions, "read_sums"), (GoCommand, "find_files"), (GoFiles, "read")]
 )
+@pytest.mark.first_variant
 async def test_a_blocked_project_takes_one_thread_and_delays_no_request(world, monkeypatch, owner, name):
     released, blocked, original = threading.Event(), [], getattr(owner, name)
 

@@ -86,6 +86,7 @@ async def test_prefetch_without_a_go_sum_predicts_exactly_what_go_mod_download_n
 
 
 @pytest.mark.parametrize("line", ["mod vendor", "mod tidy", "mod download", "get ./...", "list -mod=mod -deps ./..."])
+@pytest.mark.first_variant
 async def test_commands_that_ignore_vendor_are_prefetched(world, line):
     directory = project(world, [world.publish(module) for module in MODULES[:6]])
     (directory / "vendor").mkdir()

@@ -228,6 +228,7 @@ async def test_failed_probe_does_not_break_the_build(world, lan, fault):
     ],
     ids=["region", "sanctions", "a notice for everything", "all zips", "expired login"],
 )
+@pytest.mark.first_variant
 async def test_peers_keep_helping_when_the_upstream_refuses_everything(world, lan, is_corporate, refused, fault):
     if is_corporate:
         world.internet.clear()

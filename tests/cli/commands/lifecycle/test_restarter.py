@@ -109,6 +109,7 @@ def test_a_killed_node_is_restarted_and_requests_wait_for_it(data: Path) -> None
 @pytest.mark.slow
 @pytest.mark.parametrize("command", [("stop",), ("service", "remove"), ("restart",)])
 @pytest.mark.usefixtures("background")
+@pytest.mark.first_variant
 def test_commands_end_a_restarter_whose_node_keeps_failing(
     data: Path, monkeypatch: pytest.MonkeyPatch, command: tuple[str, ...]
 ) -> None:

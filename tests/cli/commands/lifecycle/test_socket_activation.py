@@ -187,6 +187,7 @@ def test_a_command_that_moves_the_socket_to_a_new_listen_port_moves_goproxy_too(
 @pytest.mark.slow
 @pytest.mark.go
 @pytest.mark.parametrize("cause", ["taken at login", "taken before up", "left behind", "left behind and open"])
+@pytest.mark.first_variant
 async def test_the_socket_unit_and_goproxy_follow_a_node_that_has_moved(
     sandbox: Sandbox, systemctl_log: Path, cause: str
 ) -> None:
