@@ -123,14 +123,6 @@ class BucketQueue:
         rows = self._read(sql, (self.includes_unproven,))
         return {(f"{path}@{version}.{kind}", h1): bool(done) for path, version, kind, h1, done in rows}
 
-    def zips(self) -> dict[tuple[str, str], bool]:
-        """Map the path and version of a stored zip to True if it is in the bucket, and to False if it is queued."""
-        sql = (
-            "SELECT path, version, in_bucket IS seal FROM files AS f"  # noqa: S608 (constants only)
-            f" WHERE kind = 'zip' AND place = 0 AND (in_bucket IS seal OR {_IS_QUEUED})"
-        )
-        return {(path, version): bool(done) for path, version, done in self._read(sql, (self.includes_unproven,))}
-
     def uploaded_hashes(self, key: FileKey) -> set[str]:
         """Return the hashes with which a pinned file has been uploaded, even if it was evicted since."""
         sql = "SELECT h1 FROM pinned_uploads WHERE (path, version, kind) = (?, ?, ?) AND is_uploaded"
