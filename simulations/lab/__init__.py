@@ -11,6 +11,7 @@ Start with README.md, and then `__main__.py`. The scenarios are:
 - `canary`: `privacy_canary.py` and `team_privacy.py`, with `capture.py` and `leak_search.py`.
 - `team`: `team_setup.py`, with `office.py` and `workstation.py`.
 - `day`: the package `day`.
+- `year`: the package `year`.
 - `workshop` and `crowd`: the package `workshop`.
 - `server`: `server.py`, on the network of the `bucket` benchmark.
 - `compiled`: `build_cache.py`.

@@ -63,6 +63,7 @@ from simulations.lab.workshop.real_course import real_course
 from simulations.lab.workshop.student import Laptop
 from simulations.lab.workshop.synthetic_course import synthetic_course
 from simulations.lab.workshop.venue import Venue, open_venue
+from simulations.lab.year import runner as year_runner
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -290,6 +291,17 @@ def _day(options: argparse.Namespace, base: Path) -> int:
     return 1 if any(day.failures for day in days) else 0
 
 
+def _year(options: argparse.Namespace, base: Path) -> int:
+    plan = year_runner.make_plan(base / "programs", _go(), options.checkout, options.older)
+    years = []
+    for year in year_runner.run_years(plan, base, range(options.seed, options.seed + options.years), options.jobs):
+        print(year.describe(), flush=True)
+        years.append(year)
+    print(_aligned(year_runner.table(years)))
+    _write(options, [asdict(year) for year in years])
+    return 1 if any(year.faults for year in years) else 0
+
+
 def _workshop(options: argparse.Namespace, base: Path) -> int:
     rooms = _chosen(options.only, {room.value: room for room in matrix.Room})
     laptops = _chosen(options.laptops, {laptop.value: laptop for laptop in Laptop})
@@ -406,6 +418,7 @@ _SCENARIOS: Final = {
     "admin": _team_administration,
     "outage": _outage,
     "day": _day,
+    "year": _year,
     "workshop": _workshop,
     "crowd": _crowd,
     "large": _large_team,
@@ -509,9 +522,10 @@ def _parser() -> argparse.ArgumentParser:
         metavar="KIND,…",
         help="use these kinds of swarm: own (a team), public or, only in `quiet`, both (default: own)",
     )
-    add("--seed", type=int, default=1, metavar="N", help="start `day` with this random seed (default: 1)")
+    add("--seed", type=int, default=1, metavar="N", help="start `day` or `year` with this random seed (default: 1)")
     add("--days", type=int, default=1, metavar="N", help="run `day` with N consecutive seeds (default: 1)")
-    add("--jobs", type=int, default=1, metavar="N", help="run N seeds of `day` at a time (default: 1)")
+    add("--years", type=int, default=1, metavar="N", help="run `year` with N consecutive seeds (default: 1)")
+    add("--jobs", type=int, default=1, metavar="N", help="run N seeds of `day` or `year` at a time (default: 1)")
     add(
         "--steps", type=int, default=day_runner.STEPS, metavar="N", help="do N things in `day` (default: %(default)s)"
     )
@@ -530,7 +544,7 @@ def _parser() -> argparse.ArgumentParser:
         type=Path,
         default=ROOT,
         metavar="DIR",
-        help="run the p2pmods in DIR in `day`, `workshop`, `crowd` or `soak` (default: this one)",
+        help="run the p2pmods in DIR in `day`, `year`, `workshop`, `crowd` or `soak` (default: this one)",
     )
     add("--commands", type=int, default=3000, metavar="N", help="run N commands in `soak` (default: %(default)s)")
     add("--minutes", type=float, default=60, metavar="N", help="spread `soak` over N minutes (default: %(default)s)")

@@ -252,7 +252,11 @@ def _create(office: Office, team: Sequence[Workstation]) -> tuple[str, str]:
     for machine in team[1:]:
         machine.p2pmods("join", find_invite(output), "--yes")
     check_connected(office, "fresh", team)
-    return find_invite(output), _CODE.findall(output)[0]
+    return find_invite(output), find_recovery_code(output)
+
+
+def find_recovery_code(output: str) -> str:
+    return str(_CODE.findall(output)[0])
 
 
 def _saved(machine: Workstation) -> Any:

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
     Stream = trio.SocketStream | trio.SSLStream[trio.SocketStream]
 
+GONE_SUFFIX: Final = ".gone"  # A file that has been renamed with this suffix gets the status 410.
 _MAX_HEAD: Final = 16 << 10
 _CHUNK_SIZE: Final = 32 << 10
 _SEND_BUFFER: Final = 64 << 10  # Small, so that an interrupted response is counted about as far as it was delivered.
@@ -135,7 +136,8 @@ class LabUpstream:
             return
         found = self._find(path)
         if found is None:
-            await stream.send_all(_head(404, 10, b"text/plain; charset=utf-8") + b"not found\n" * has_body)
+            status = 410 if os.path.lexists(f"{self._root}{path}{GONE_SUFFIX}") else 404
+            await stream.send_all(_head(status, 10, b"text/plain; charset=utf-8") + b"not found\n" * has_body)
             return
         descriptor, size = found
         start, end = (0, size) if part is None else _bounds(part[1], part[2], size)

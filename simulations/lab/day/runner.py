@@ -127,7 +127,8 @@ def run_days(plan: Plan, base: Path, seeds: Sequence[int], jobs: int) -> Iterato
 def run_day(plan: Plan, base: Path, seed: int) -> Day:
     rng = random.Random(seed)
     on_git_route = _on_git_route(plan, seed)
-    with open_site(base / f"seed{seed}", plan.catalog, plan.programs, Conventions.of(seed), on_git_route) as site:
+    directory = base / f"seed{seed}"
+    with open_site(directory, plan.catalog.modules, plan.programs, Conventions.of(seed), on_git_route) as site:
         day = Workday(site, plan.catalog, rng, has_vpn=not plan.has_older)
         outage = Outage(site, day)
         try:

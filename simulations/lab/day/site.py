@@ -38,7 +38,6 @@ from simulations.lab.ssh_host import running_ssh_host
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping
 
-    from simulations.lab.day.catalog import Catalog
     from simulations.lab.day.company import Conventions
     from simulations.lab.machines import RunningUpstream
     from simulations.lab.netns import Host, Lab
@@ -127,6 +126,7 @@ class Site:
         self.base = base
         self.repositories = base / "repositories"
         self.modules = base / "modules"
+        self.machines = machines
         self.members = [machines[name] for name in MEMBERS if name in machines]
         self.twinned = machines[TWINNED]
         self.twin = machines["twin"]
@@ -203,9 +203,9 @@ class Site:
 
 @contextmanager
 def open_site(
-    base: Path, catalog: Catalog, programs: Programs, conventions: Conventions, on_git_route: Collection[str]
+    base: Path, modules: Path, programs: Programs, conventions: Conventions, on_git_route: Collection[str]
 ) -> Iterator[Site]:
-    """Start the servers and create the machines. Every process on the machines is killed afterward."""
+    """Start the servers, with a copy of `modules`, and create the machines. Their processes are killed afterward."""
     if look_path("nft", os.environ) is None:
         raise BenchFailed("cannot find the `nft` command")
     environ = base_environ(programs.go)
@@ -222,7 +222,7 @@ def open_site(
         running_upstream(lab, base / "modules", environ) as upstream,
         ExitStack() as stack,
     ):
-        shutil.copytree(catalog.modules.resolve(), base / "modules", copy_function=os.symlink)
+        shutil.copytree(modules.resolve(), base / "modules", copy_function=os.symlink)
         (base / "modules" / OTHER_PROXY).symlink_to(".")
         lab.router.run("nft", _HOME_FIREWALL)
         repositories.mkdir()

@@ -1,4 +1,4 @@
-"""Two short days of the lab's randomized scenario."""
+"""Two short days of the lab's randomized scenario, and a short year on the same machines."""
 
 from __future__ import annotations
 
@@ -30,6 +30,8 @@ from simulations.lab.day.twin_rules import (
     count_cases,
 )
 from simulations.lab.ssh_host import SSHD
+from simulations.lab.year import history
+from simulations.lab.year import runner as year_runner
 from tests.simulations.lab.requirements import GO, skip_reason
 
 SEED = 1
@@ -110,3 +112,24 @@ def test_a_member_gets_the_same_results_as_go_alone(tmp_path: Path) -> None:
     assert [outcome.status for kind, outcome in twin if kind is Kind.STALL] == [128 + signal.SIGINT]
     for error in (outcome.output for kind, outcome in twin if kind is Kind.NONE and outcome.status):
         assert any(words.search(error) for words in REFUSALS.values()), error
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_a_newcomer_gets_the_modules_of_an_author_who_left_a_year_ago(tmp_path: Path) -> None:
+    assert GO is not None
+    events = [
+        history.Event(0, history.Kind.START_PROJECT, ("ada",)),
+        history.Event(0, history.Kind.PUBLISH, ("ada",)),
+        history.Event(0, history.Kind.DROP_PUBLIC),
+        history.Event(0, history.Kind.RETIRE, ("ada",)),
+        history.Event(40, history.Kind.DAMAGE, ("bob",)),
+        history.Event(80, history.Kind.RETIRE, ("cy",)),
+        history.Event(80, history.Kind.LIMIT_DISK, ("bob",)),
+        history.Event(90, history.Kind.FREE_DISK, ("bob",)),
+    ]
+    year = year_runner.run_year(year_runner.make_plan(tmp_path / "programs", GO), tmp_path, SEED, events)
+    assert not year.faults, year.describe()
+    assert year.counts["versions checked"] == 4
+    assert year.counts["files repaired"] == 3
+    assert year.counts["files evicted"] > 0

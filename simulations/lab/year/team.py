@@ -1,0 +1,301 @@
+"""Plays the events of a year with the commands that users would run, and tells the oracle what has happened."""
+
+from __future__ import annotations
+
+import json
+import random
+import shlex
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from simulations.bench.children import BenchFailed
+from simulations.lab.day.laptop import P2PMODS, under_run
+from simulations.lab.team_administration import find_recovery_code
+from simulations.lab.team_setup import find_invite
+from simulations.lab.workstation import TEAM
+from simulations.lab.year import disks
+from simulations.lab.year.history import NEWCOMER, Kind
+from simulations.lab.year.oracle import Member, Origin, files_of
+from simulations.lab.year.origins import Origins, write_sources
+from simulations.lab.year.shifted_time import FILE_NAME
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from simulations.lab.day.site import Site
+    from simulations.lab.workstation import Workstation
+    from simulations.lab.year.clocks import Clocks
+    from simulations.lab.year.history import Event
+    from simulations.lab.year.oracle import Oracle, Version
+
+_SETUP_FLAGS: Final = ("--private-via", "git", "--yes")
+_BUILD: Final = "go build ./..."
+_DISK_LIMITS: Final = ("1%", "2%", "7%")  # Of a small disk: 3, 6 and 21 zips. Only the last fits all protected ones.
+_JUMP_DAYS: Final = (45, 400, 4000)
+_DAMAGED_FILES: Final = 3
+
+
+@dataclass(slots=True)
+class Step:
+    """What happened in one step. `built` has the versions that each laptop built with or published."""
+
+    title: str
+    details: list[str] = field(default_factory=list)
+    faults: list[str] = field(default_factory=list)
+    built: dict[str, list[Version]] = field(default_factory=dict)
+    cleaned: list[str] = field(default_factory=list)
+
+
+class Team:
+    """The laptops and their users. What they do is recorded in `step`. `checkout` is the p2pmods under test.
+
+    A `go` command that fails is a fault of its step. A failed p2pmods command raises BenchFailed.
+    """
+
+    def __init__(self, site: Site, oracle: Oracle, clocks: Clocks, checkout: Path, seed: int) -> None:
+        self.step = Step("")
+        self._site = site
+        self._oracle = oracle
+        self._clocks = clocks
+        self._checkout = checkout
+        self._seed = seed
+        self._rng = random.Random(seed)
+        self._origins = Origins(site, oracle)
+        self._recovery_code = ""
+        self._administrators: set[str] = set()
+        self._removed: set[str] = set()
+        self._publishers: dict[Version, str] = {}
+
+    def found(self, names: Sequence[str]) -> None:
+        first, *others = (self._site.machines[name] for name in names)
+        output = first.p2pmods("team", "create", TEAM, *_SETUP_FLAGS)
+        self._recovery_code = find_recovery_code(output)
+        self._administrators.add(first.name)
+        self._add_member(first)
+        for laptop in others:
+            self._join(laptop, find_invite(output))
+
+    def play(self, event: Event) -> None:
+        actions: dict[Kind, Callable[[Workstation], None]] = {
+            Kind.START_PROJECT: self._start_project,
+            Kind.UPGRADE_PROJECT: self._upgrade_project,
+            Kind.PUBLISH: self._publish,
+            Kind.LEAVE: self._leave,
+            Kind.RETURN: self._return,
+            Kind.JOIN: self._join,
+            Kind.RETIRE: self._retire,
+            Kind.REMOVE: self._remove,
+            Kind.CLEAN_GO: self._clean_go,
+            Kind.CLEAN_NODE: self._clean_node,
+            Kind.LIMIT_DISK: self._limit_disk,
+            Kind.FILL_DISK: self._fill_disk,
+            Kind.FREE_DISK: self._free_disk,
+            Kind.DAMAGE: self._damage,
+            Kind.JUMP_AHEAD: self._jump_ahead,
+            Kind.JUMP_BACK: self._jump_back,
+            Kind.UPGRADE_NODE: self._upgrade_node,
+        }
+        # What the nodes did in one step must not change the random choices of all later ones.
+        self._rng.seed(f"{self._seed} {event}")
+        if not event.laptops:
+            self._delete_at_origin(event.kind)
+        for name in event.laptops:
+            if event.kind is not Kind.DAMAGE:  # All laptops get the same limit or date.
+                self._rng.seed(f"{self._seed} {event}")
+            actions[event.kind](self._site.machines[name])
+
+    def hashes(self, name: str) -> set[str]:
+        return set(disks.find_copies(self._site.machines[name].data).values())
+
+    def delete_other_sources(self) -> None:
+        """Leave the data directories as the only source of the protected versions."""
+        for path in list(self._origins.repositories):
+            self._origins.delete_repository(path)
+        for name in self._oracle.members:
+            self._clean_go(self._site.machines[name])
+
+    def build_everything(self) -> None:
+        """Let the newcomer get every published version and build every project, without the excused versions."""
+        laptop, oracle = self._site.machines[NEWCOMER], self._oracle
+        for version, publisher in self._publishers.items():
+            # A removed member's signature no longer counts, so only a go.sum can vouch for its versions.
+            if not oracle.is_excused(version) and publisher not in self._removed:
+                self._run(laptop, under_run(f"go mod download {version}"), laptop.directory)
+        projects = {f"{project}-of-{name}": needs for (project, name), needs in oracle.needs.items()}
+        projects["published"] = list(self._publishers)
+        for project, needs in projects.items():
+            directory = laptop.directory / "src" / project
+            write_sources(directory, [version for version in needs if not oracle.is_excused(version)])
+            self._run(laptop, under_run(_BUILD), directory)
+
+    # Work
+
+    def _start_project(self, laptop: Workstation) -> None:
+        needs = [self._origins.new_public(), self._origins.new_public(), self._origins.new_private()]
+        if in_use := sorted(self._oracle.protected()):
+            needs.append(self._rng.choice(in_use))
+        self._build(laptop, f"app{len(self._oracle.needs)}", needs)
+
+    def _upgrade_project(self, laptop: Workstation) -> None:
+        """Upgrade a public and a private dependency, in one of the laptop's projects or in a clone of another's."""
+        clones = sorted(self._oracle.needs)
+        own = [clone for clone in clones if clone[1] == laptop.name]
+        project, owner = self._rng.choice(self._rng.choice([own or clones, clones]))
+        needs = list(self._oracle.needs[project, owner])
+        for origin in (Origin.PUBLIC, Origin.PRIVATE):
+            old = self._rng.choice([version for version in needs if version.origin is origin])
+            needs[needs.index(old)] = self._origins.successor(old)
+        self._build(laptop, project, needs)
+
+    def _build(self, laptop: Workstation, project: str, wishes: Sequence[Version]) -> None:
+        """Commit and build a project. Its author does without the versions that no online machine has."""
+        needs = list(filter(self._oracle.is_available, wishes))
+        directory = laptop.directory / "src" / project
+        self.step.details += [project, *map(str, needs)]
+        write_sources(directory, needs)
+        laptop.shell("git init -q && git add -A && git commit -q -m change", directory)
+        needs_team = any(it.origin is not Origin.PUBLIC and not self._oracle.is_served(it) for it in needs)
+        self._run(laptop, under_run(_BUILD) if needs_team else _BUILD, directory)
+        self._oracle.needs[project, laptop.name] = self.step.built[laptop.name] = needs
+
+    def _publish(self, laptop: Workstation) -> None:
+        version, directory = self._origins.new_unpushed(laptop.directory / "src")
+        self.step.details.append(str(version))
+        laptop.p2pmods("publish", version.version, str(directory))
+        self._publishers[version] = laptop.name
+        self.step.built[laptop.name] = [version]
+
+    def _run(self, laptop: Workstation, line: str, directory: Path) -> None:
+        done = laptop.shell(line, directory, check=False)
+        if done.returncode:
+            command = line.replace(P2PMODS, "p2pmods")
+            self.step.faults.append(
+                f"{laptop.name} cannot run `{command}` in {directory.name}:\n{done.stdout.strip()}"
+            )
+
+    def _delete_at_origin(self, kind: Kind) -> None:
+        origin = Origin.PUBLIC if kind is Kind.DROP_PUBLIC else Origin.PRIVATE
+        served = filter(self._oracle.is_served, sorted(self._oracle.wanted()))
+        version = self._rng.choice([version for version in served if version.origin is origin])
+        self.step.details.append(str(version))
+        if kind is Kind.DELETE_REPOSITORY:
+            self._origins.delete_repository(version.path)
+        else:
+            self._origins.delete_version(version)
+
+    # Members
+
+    def _join(self, laptop: Workstation, invite: str = "") -> None:
+        invite = invite or find_invite(self._administrator().p2pmods("team", "invite"))
+        laptop.p2pmods("join", invite, *_SETUP_FLAGS)
+        self._add_member(laptop)
+
+    def _add_member(self, laptop: Workstation) -> None:
+        _check_process(laptop)
+        self._oracle.members[laptop.name] = Member(is_older=laptop.checkout != self._checkout)
+
+    def _leave(self, laptop: Workstation) -> None:
+        laptop.p2pmods("stop")
+        self._oracle.members[laptop.name].is_online = False
+
+    def _return(self, laptop: Workstation) -> None:
+        laptop.p2pmods("start")
+        _check_process(laptop)
+        self._oracle.members[laptop.name].is_online = True
+
+    def _retire(self, laptop: Workstation) -> None:
+        laptop.host.run("ip", "link", "set", "eth0", "down")
+        laptop.p2pmods("stop")
+        del self._oracle.members[laptop.name]
+
+    def _remove(self, laptop: Workstation) -> None:
+        administrator = self._administrator()
+        if laptop.name in self._administrators:
+            self._change_administrators(administrator, f"remove {laptop.name}")
+        administrator.p2pmods("team", "remove", laptop.name, "--yes")
+        self._removed.add(laptop.name)
+
+    def _administrator(self) -> Workstation:
+        """Return an online administrator with room, after appointing one if necessary."""
+        able = [name for name, member in self._oracle.members.items() if member.is_online and member.has_room]
+        laptop = self._site.machines[min(self._administrators.intersection(able), default=able[-1])]
+        if laptop.name not in self._administrators:
+            self._change_administrators(laptop, f"add {laptop.name}")
+            self._administrators.add(laptop.name)
+        return laptop
+
+    def _change_administrators(self, laptop: Workstation, change: str) -> None:
+        laptop.shell(f"echo {shlex.quote(self._recovery_code)} | {P2PMODS} team admin {change}", laptop.directory)
+
+    def _upgrade_node(self, laptop: Workstation) -> None:
+        member = self._oracle.members[laptop.name]
+        self._leave(laptop)
+        before = self.hashes(laptop.name)
+        laptop.checkout = self._checkout
+        member.is_older = False
+        member.damaged = dict.fromkeys(member.damaged, self._oracle.day)
+        self._return(laptop)
+        self._clocks.run(120)  # Until after the first eviction and scrub.
+        self.step.details.append(f"with {len(before)} files")
+        lost = before - self.hashes(laptop.name)
+        known = sorted(files_of(self._oracle.versions))
+        self.step.faults += [f"{laptop.name} lost {file.name} in the upgrade" for file in known if file.h1 in lost]
+
+    # Disks and clocks
+
+    def _clean_go(self, laptop: Workstation) -> None:
+        laptop.run_go("clean", "-modcache")
+
+    def _clean_node(self, laptop: Workstation) -> None:
+        laptop.p2pmods("clean")
+        self.step.cleaned.append(laptop.name)
+
+    def _limit_disk(self, laptop: Workstation) -> None:
+        limit = self._rng.choice(_DISK_LIMITS)
+        self.step.details.append(limit)
+        laptop.p2pmods("config", "set", "disk_limit", limit)
+        self._run_out_of_room(laptop)
+
+    def _fill_disk(self, laptop: Workstation) -> None:
+        disks.fill(laptop.data)
+        self._run_out_of_room(laptop)
+
+    def _run_out_of_room(self, laptop: Workstation) -> None:
+        """Download a large module that no project needs, which must work although it does not fit."""
+        self._oracle.members[laptop.name].has_room = False
+        self._run(laptop, f"go mod download {self._origins.new_large()}", laptop.directory)
+
+    def _free_disk(self, laptop: Workstation) -> None:
+        if not disks.free(laptop.data):
+            laptop.p2pmods("config", "set", "disk_limit", disks.AMPLE_LIMIT)
+        self.step.cleaned.append(laptop.name)  # It may have evicted files since the oracle last looked.
+        self._oracle.members[laptop.name].has_room = True
+
+    def _damage(self, laptop: Workstation) -> None:
+        found = disks.find_copies(laptop.data)
+        files = sorted(files_of(self._oracle.protected()) & self._oracle.members[laptop.name].copies)
+        for file in self._rng.sample(files, min(len(files), _DAMAGED_FILES)):
+            for path in (path for path, h1 in found.items() if h1 == file.h1):
+                self.step.details.append(f"{laptop.name}'s {file.name} {disks.damage(path, self._rng)}")
+            self._oracle.damage(laptop.name, file)
+
+    def _jump_ahead(self, laptop: Workstation) -> None:
+        days = self._rng.choice(_JUMP_DAYS)
+        self.step.details.append(f"{days} days")
+        self._clocks.shift_date(laptop, days)
+        self._oracle.members[laptop.name].days_ahead = days
+
+    def _jump_back(self, laptop: Workstation) -> None:
+        member = self._oracle.members[laptop.name]
+        self._clocks.shift_date(laptop, -member.days_ahead)
+        member.days_ahead = 0
+
+
+def _check_process(laptop: Workstation) -> None:
+    """Raise BenchFailed unless the laptop's node has the lab's clock and the intended checkout."""
+    process = Path("/proc", str(json.loads((laptop.data / "node.json").read_text())["pid"]))
+    if FILE_NAME not in (process / "maps").read_text():
+        raise BenchFailed(f"{laptop.name}: the node does not use the lab's clock")
+    if f"PYTHONPATH={laptop.checkout}" not in (process / "environ").read_text():
+        raise BenchFailed(f"{laptop.name}: the node does not run {laptop.checkout}")

@@ -1,0 +1,126 @@
+"""The generator and the oracle of the lab's `year` scenario. `test_day.py` runs a short one."""
+
+from __future__ import annotations
+
+import random
+import shutil
+from typing import TYPE_CHECKING
+
+import pytest
+
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.testing.modzips import make_module_zip
+from simulations.lab.year.disks import damage, find_copies, hash_files
+from simulations.lab.year.history import FOUNDERS, OLDER, SUCCESSORS, Kind, random_history
+from simulations.lab.year.oracle import NOTICE_DAYS, File, Member, Oracle, Origin, Version
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+BOTH = ("zip", "mod")
+ZIP = File("lib@v1.0.0.zip", "zip")
+
+
+@pytest.mark.parametrize("is_mixed", [False, True])
+def test_every_history_is_possible_and_has_every_kind_of_event(is_mixed: bool) -> None:
+    for seed in range(100):
+        events = random_history(seed, is_mixed=is_mixed)
+        assert events == random_history(seed, is_mixed=is_mixed) == sorted(events, key=lambda event: event.day)
+        assert {event.kind for event in events} | {Kind.UPGRADE_NODE} == set(Kind)
+        online, left_on, upgraded = set(FOUNDERS), {}, set()
+        for event, name in ((it, laptop) for it in events for laptop in it.laptops):
+            assert (name not in online) == (event.kind in (Kind.JOIN, Kind.RETURN, Kind.REMOVE))
+            if event.kind in (Kind.LEAVE, Kind.RETIRE):
+                online.remove(name)
+                left_on[name] = event.day
+            elif event.kind in (Kind.JOIN, Kind.RETURN):
+                assert online if event.kind is Kind.JOIN else event.day > left_on[name] + 30
+                online.add(name)
+            elif event.kind is Kind.UPGRADE_NODE:
+                upgraded.add(name)
+        assert online == set(SUCCESSORS)
+        assert upgraded == set(OLDER if is_mixed else ())
+
+
+def team_with(origin: Origin, *, is_needed: bool = True, is_gone: bool = True) -> tuple[Oracle, Version]:
+    """Return a team in which ada has a version, and bob only its go.mod."""
+    oracle, version = Oracle(), Version("lib", "v1.0.0", origin, *BOTH)
+    oracle.members = {"ada": Member(), "bob": Member()}
+    oracle.versions = [version]
+    oracle.needs = {("app", "cy"): [version]} if is_needed else {}
+    oracle.gone = {version: 0} if is_gone else {}
+    assert oracle.observe({"ada": BOTH, "bob": ["mod"]}) == []
+    return oracle, version
+
+
+@pytest.mark.parametrize(
+    ("origin", "is_needed", "is_gone", "is_protected"),
+    [
+        (Origin.PUBLISHED, False, False, True),
+        (Origin.PRIVATE, True, False, True),
+        (Origin.PRIVATE, False, True, False),
+        (Origin.PUBLIC, True, True, True),
+        (Origin.PUBLIC, True, False, False),
+        (Origin.PUBLIC, False, True, False),
+    ],
+)
+def test_only_protected_last_copies_must_survive_a_full_disk(
+    origin: Origin, is_needed: bool, is_gone: bool, is_protected: bool
+) -> None:
+    oracle, _ = team_with(origin, is_needed=is_needed, is_gone=is_gone)
+    oracle.members["ada"].has_room = False
+    assert oracle.observe({"ada": [], "bob": ["mod"]}) == [f"ada deleted the last copy of {ZIP.name}"] * is_protected
+    assert len(oracle.evicted) == 2
+
+
+def test_two_nodes_that_rely_on_each_other_are_not_excused() -> None:
+    oracle, version = team_with(Origin.PRIVATE)
+    oracle.observe({"ada": BOTH, "bob": BOTH})
+    assert len(oracle.observe({"ada": ["mod"], "bob": ["mod"]}, cleaned=["ada", "bob"])) == 2
+    assert not oracle.is_excused(version)
+
+
+def test_a_node_with_room_must_keep_even_a_second_copy() -> None:
+    oracle, _ = team_with(Origin.PRIVATE)
+    assert oracle.observe({"ada": BOTH, "bob": []}) == ["bob had room, but deleted lib@v1.0.0.mod"]
+
+
+@pytest.mark.parametrize("had_fair_time", [False, True])
+def test_a_lost_laptop_is_no_excuse_if_it_should_have_passed_the_file_on(had_fair_time: bool) -> None:
+    oracle, version = team_with(Origin.PRIVATE)
+    oracle.members["bob"].is_online = had_fair_time
+    oracle.blame(file for _, file in oracle.owed({}))
+    assert not oracle.is_excused(version)
+    del oracle.members["ada"]
+    assert oracle.is_excused(version) != had_fair_time
+
+
+def test_a_version_that_no_node_ever_stored_is_owed_and_not_excused() -> None:
+    oracle, _ = team_with(Origin.PRIVATE, is_needed=False)
+    version = Version("new", "v1.0.0", Origin.PUBLISHED, "new zip", "new mod")
+    assert oracle.owed({"ada": [version]}) == {(name, file) for name in ("ada", "bob") for file in version.files}
+    assert not oracle.is_excused(version)
+
+
+@pytest.mark.parametrize("origin", [Origin.PUBLIC, Origin.PRIVATE])
+def test_dropped_and_damaged_files_are_owed_once_a_node_can_have_noticed(origin: Origin) -> None:
+    oracle, _ = team_with(origin)
+    if origin is Origin.PRIVATE:
+        oracle.observe({"ada": BOTH, "bob": BOTH})
+        oracle.damage("bob", ZIP)
+    assert not oracle.owed({})
+    oracle.day = NOTICE_DAYS
+    assert oracle.owed({}) == {("bob", ZIP)}
+
+
+def test_only_intact_files_outside_the_quarantine_are_copies(tmp_path: Path) -> None:
+    module, rng = ModuleVersion("example.org/lib", "v1.0.0"), random.Random(0)
+    content = rng.randbytes(2000)
+    copy, quarantined = tmp_path / "any.zip", tmp_path / "quarantine/any.zip"
+    quarantined.parent.mkdir()
+    quarantined.write_bytes(make_module_zip(module, {"data": content}))
+    for _ in range(10):
+        shutil.copy(quarantined, copy)
+        assert find_copies(tmp_path) == {copy: hash_files({f"{module}/data": content})}
+        damage(copy, rng)
+        assert find_copies(tmp_path) == {}
