@@ -43,6 +43,8 @@ _PAUSE_FACTOR: Final = 100  # how many times as long as it took to list the file
 
 
 class _Attempts(NamedTuple):
+    """The attempts to complete one file."""
+
     failures: int = 0
     next_at: float = -math.inf
 

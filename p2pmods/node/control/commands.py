@@ -22,6 +22,7 @@ from p2pmods.config.values import PUBLIC_SWARM
 from p2pmods.go.gomod.h1 import GoSum
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.alarm_commands import clear_alarms, list_alarms, show_alarm
+from p2pmods.node.control.last_copy_report import last_copy_report
 from p2pmods.node.control.refusal_report import refusals_report
 from p2pmods.node.control.request_body import invalid_field, parse_module, rejecting_value_errors
 from p2pmods.node.control.route_table import ControlRequest, UnknownResource, route
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.reports.alarms import AlarmReport, AlarmsReport, ClearReport
     from p2pmods.base.reports.dashboard import RefusedReport
+    from p2pmods.base.reports.last_copies import LastCopiesReport
     from p2pmods.base.reports.mesh import InviteReport, JoinReport, SwarmReport, SwarmsReport
     from p2pmods.base.reports.modules import CleanReport, RemovalReport, SearchReport, VerifyReport, WhyReport
     from p2pmods.base.reports.projects import ProjectsReport, VanishedReport
@@ -145,6 +147,12 @@ async def _search(node: CommandTarget, request: ControlRequest) -> SearchReport:
 @route("GET", "refused", allows_dashboard=True)
 async def _refused(node: CommandTarget, _request: ControlRequest) -> RefusedReport:
     return await trio.to_thread.run_sync(refused_report, node.commands.store)
+
+
+@route("GET", "last-copies")
+async def _last_copies(node: CommandTarget, request: ControlRequest) -> LastCopiesReport:
+    store, last_copies = node.commands.store, node.commands.projects.last_copies
+    return await trio.to_thread.run_sync(last_copy_report, store, last_copies, request.query.get("team") or None)
 
 
 @route("POST", "refusals")

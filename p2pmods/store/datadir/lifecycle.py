@@ -129,9 +129,9 @@ _PID_FILE: Final = "lock.pid"  # separate from the lock file, because Windows do
 _KNOWN_NAMES: Final = re.compile(
     "modules|pinned|witnesses|sumdb|evidence|quarantine|leases|members|rosters|swarms|containers|clones|tmp|lock"
     r"|index\..*|audit(\.old)?\.jsonl|\.?config\.toml(\.[0-9a-f]{16}|\.lock)?|\.?identity\.key(\.[0-9a-f]{16})?"
-    r"|lock\.pid|service\.(log|starts)|replicate\.hinted"
+    r"|lock\.pid|service\.(log|starts)|replicate\.hinted|\.?last-copies\.sum(\.[0-9a-f]{16})?"
     r"|\.?(build-cache|cache-history|go-private|names|node|off|private|projects|publish|seed|service|setup|swarms"
-    r"|last-needs|unchecked|used)"
+    r"|last-needs|unchecked|used|vanished)"
     r"\.json(\.[0-9a-f]{16})?"
     r"|node\.([0-9]+|leaving)|\.?node\.copy(\.[0-9a-f]{16})?|[a-z-]+\.json\.damaged[0-9]*"
     r"|compiled\.sqlite(-journal)?|home|\.gitignore|peer\.port|\.?listen\.port(\.[0-9a-f]{16})?"

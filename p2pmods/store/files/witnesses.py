@@ -30,6 +30,8 @@ _MAX_ENTRIES: Final = 32  # contents of one version's files; later ones are not 
 
 @part
 class _Entry:
+    """The statements about one content of a `.mod` or zip."""
+
     kind: str
     h1: str
     witnesses: tuple[Witness, ...]
@@ -37,6 +39,8 @@ class _Entry:
 
 @part
 class _Record:
+    """The contents of a version's file."""
+
     entries: tuple[_Entry, ...]
 
 

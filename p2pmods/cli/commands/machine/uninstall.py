@@ -24,7 +24,8 @@ from p2pmods.cli.installer.service import lifecycle, lingering
 from p2pmods.cli.installer.service.settings import saved_settings
 from p2pmods.cli.installer.wanted import Goal
 from p2pmods.cli.options import data_option, yes_option
-from p2pmods.cli.terminal.output import FailureLine, echo, echo_err, first_few, plural, print_rows, require_yes, size
+from p2pmods.cli.report.last_copies import last_copy_warnings
+from p2pmods.cli.terminal.output import FailureLine, echo, echo_err, plural, print_rows, require_yes, size
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.setup_record import FILE_NAME as SETUP_RECORD_FILE
 from p2pmods.config.sources import default_data, user_config_file
@@ -84,7 +85,7 @@ def uninstall(data: Path | None, *, skip_confirmation: bool) -> int:
         echo("This will remove or undo:")
         print_rows([(part.name, part.text) for part in parts])
         for line in _data_loss_warnings(owned):
-            echo(FailureLine(line))
+            echo(line)
         for directory, own in teams.items():
             for line in team_leave.last_administrator_warnings(directory, own):
                 echo(line)
@@ -160,10 +161,10 @@ def _file_parts(directories: Iterable[Path], data: Mapping[Path, Inventory]) -> 
 def _data_loss_warnings(data: Mapping[Path, Inventory]) -> Iterator[str]:
     """Yield a warning for each kind of data that may exist nowhere else."""
     for directory, found in data.items():
-        if found.published:
-            yield f"warning: modules published on this machine may exist nowhere else: {first_few(found.published)}"
+        yield from last_copy_warnings(directory, published=found.published)
         if found.evidence:
-            yield f"warning: the only copy of the evidence for alarms is in {_printable_path(directory / 'evidence')}"
+            evidence = _printable_path(directory / "evidence")
+            yield FailureLine(f"warning: the only copy of the evidence for alarms is in {evidence}")
 
 
 def _try_remove(part: _Part) -> bool:

@@ -20,6 +20,7 @@ from p2pmods.cli.commands.teams.team import teammates
 from p2pmods.cli.commands.teams.team_plan import choose_team, current_teams
 from p2pmods.cli.installer.plan import is_in_go_settings
 from p2pmods.cli.options import data_option, team_option, yes_option
+from p2pmods.cli.report.last_copies import last_copy_warnings
 from p2pmods.cli.terminal.output import echo, require_yes
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.store.datadir.identity_file import saved_node_id
@@ -53,6 +54,9 @@ def leave(name: str | None, data: Path | None, *, skip_confirmation: bool) -> No
                 f"cannot leave team {team.name}: this machine is its last administrator", hint=_appoint_hint(report)
             )
         echo(f"This leaves team {team.name} and restores Go's settings. To return, you will need a new invite.")
+        echo(f"The team's modules stay on this disk until you run `{suggest('rm')}` or `{suggest('uninstall')}`.")
+        for line in last_copy_warnings(directory, team.name):
+            echo(line)
         require_yes(skip=skip_confirmation)
         swarm.leave(team.name, directory)
         remaining = node.get("swarms")["swarms"]

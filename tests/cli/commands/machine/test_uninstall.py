@@ -7,10 +7,13 @@ import re
 import shutil
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
 
+from p2pmods.base.errors import StoreError
+from p2pmods.builds.projects.last_copies import LastCopies
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.commands.machine.uninstall import program_removal_command
 from p2pmods.cli.installer.service.systemd_unit_lookup import SystemdUnit
@@ -179,7 +182,9 @@ def test_go_settings_are_restored_even_without_the_data_directory(
 
 
 @pytest.mark.go
-async def test_uninstall_warns_of_data_that_exists_nowhere_else(sandbox: Sandbox, home: Path) -> None:
+async def test_uninstall_warns_of_data_that_exists_nowhere_else(
+    sandbox: Sandbox, home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     module = home / "lib"
     module.mkdir()
     (module / "go.mod").write_text("module git.corp.example/lib\n\ngo 1.21\n")
@@ -189,6 +194,18 @@ async def test_uninstall_warns_of_data_that_exists_nowhere_else(sandbox: Sandbox
     output = (await sandbox.p2pmods("uninstall")).out
     assert "nowhere else: git.corp.example/lib@v1.2.3\n" in output
     assert f"evidence for alarms is in {sandbox.data / 'evidence'}\n" in output
+
+    listed, drive = sandbox.data / "last-copies.sum", home / "drive"
+    assert f"p2pmods export DIR {listed}" in output
+    drive.mkdir()
+    exported = await sandbox.p2pmods("export", str(drive), str(listed), GOPRIVATE="git.corp.example")
+    assert exported.status == 0, exported.err
+    assert (drive / "git.corp.example/lib/@v/v1.2.3.zip").exists()
+
+    (sandbox.data / "vanished.json").write_text('{"zips": []}')
+    monkeypatch.setattr(LastCopies, "only_here", Mock(side_effect=StoreError("the disk has failed")))
+    output = (await sandbox.p2pmods("uninstall", "--yes")).out
+    assert re.search("(?s)cannot check.*the disk has failed.*lib@v1.2.3.*was removed", output)
 
 
 @pytest.mark.slow

@@ -185,3 +185,16 @@ async def test_team_without_an_administrator_is_listed_and_left(machine, impatie
     await ann.set_up("team", "leave", "--team", "office")
     assert list(read_joined_swarms(ann.data)) == ["new"]
     assert "127.0.0.1" in ann.goenv.read_text()
+
+
+async def test_leave_names_the_versions_that_the_team_loses(machine, tmp_path):
+    ann = machine("ann")
+    await create_team(ann, "--private", "git.corp.example")
+    module = tmp_path / "lib"
+    module.mkdir()
+    (module / "go.mod").write_text("module git.corp.example/lib\n\ngo 1.21\n")
+    await succeeds(ann, "publish", "v1.2.3", str(module))
+    output = await succeeds(ann, "team", "leave", "--yes")
+    assert "nowhere else: git.corp.example/lib@v1.2.3\n" in output
+    assert "stay on this disk" in output
+    assert list(ann.data.rglob("v1.2.3.zip"))

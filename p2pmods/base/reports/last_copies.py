@@ -1,0 +1,12 @@
+"""The report on what would be lost with this machine."""
+
+from __future__ import annotations
+
+from typing import TypedDict
+
+
+class LastCopiesReport(TypedDict):
+    """The `versions` that no other member is known to have, as PATH@VERSION, and their lines for a go.sum file."""
+
+    versions: list[str]
+    go_sum: str
