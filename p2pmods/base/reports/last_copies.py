@@ -10,3 +10,4 @@ class LastCopiesReport(TypedDict):
 
     versions: list[str]
     go_sum: str
+    unconfirmed: int  # other versions, which are left out only because of the saved catalogs of members

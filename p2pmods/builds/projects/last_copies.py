@@ -123,8 +123,12 @@ class LastCopies:
                 found[need] |= members
         return found
 
-    def only_here(self, team: str | None = None) -> list[Need]:
+    def only_here(
+        self, team: str | None = None, is_shared: Callable[[str], bool] = lambda _path: False
+    ) -> list[Need]:
         """Return the needed zips that may be lost with this machine, or only those that a `team` knows of.
+
+        The paths for which `is_shared` is true count for that team even if nothing was announced.
 
         A running node counts only the members that are online, because the others may have gone for good.
         """
@@ -132,6 +136,7 @@ class LastCopies:
         needs = record.needs
         if team is not None:
             needs = frozenset[Need]().union(*(known.needs_in(record) for known in self.teams() if known.name == team))
+            needs |= {need for need in record.needs if is_shared(need.path)}
         zips = self.irreplaceable(need for need in needs if need.is_zip)
         holders = self.other_holders(zips, only_online=True)
         alone = {need.name: need._replace(size=file.size) for need, file in zips.items() if not holders[need]}

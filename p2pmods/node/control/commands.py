@@ -151,8 +151,7 @@ async def _refused(node: CommandTarget, _request: ControlRequest) -> RefusedRepo
 
 @route("GET", "last-copies")
 async def _last_copies(node: CommandTarget, request: ControlRequest) -> LastCopiesReport:
-    store, last_copies = node.commands.store, node.commands.projects.last_copies
-    return await trio.to_thread.run_sync(last_copy_report, store, last_copies, request.query.get("team") or None)
+    return await trio.to_thread.run_sync(last_copy_report, node.commands, request.query.get("team") or None)
 
 
 @route("POST", "refusals")
