@@ -255,20 +255,18 @@ async def test_clean_keeps_a_zip_unless_the_upstream_serves_it_now(ann: Machine,
         assert await cleaned(ann) == (1, 0, False)
 
 
-@pytest.mark.parametrize("state", ["intact", "damaged", "deleted"])
-async def test_clean_offline_relies_only_on_a_present_copy_in_the_module_cache(ann: Machine, state: str) -> None:
+async def test_clean_offline_does_not_rely_on_the_module_cache(ann: Machine) -> None:
     await ann.set_up("init")
     await succeed(ann, "get", str(COLOR))
     await succeed(ann, "stop")
     (stored,) = ann.data.glob("modules/**/*.zip")
     copy = ann.home / "mod" / "cache" / "download" / stored.relative_to(ann.data / "modules")
     copy.parent.mkdir(parents=True)
-    if state != "deleted":
-        copy.write_bytes(stored.read_bytes() if state == "intact" else stored.read_bytes()[::-1])
+    copy.write_bytes(stored.read_bytes())
     result = await cleaned(
         ann, P2PMODS_UPSTREAM=f"http://{free_address()}", P2PMODS_MODULE_CACHE=str(ann.home / "mod")
     )
-    assert result == ((1, 0, True) if state == "intact" else (0, 1, True))
+    assert result == (0, 1, True)
 
 
 async def test_clean_prints_only_json_when_its_own_requests_fail(ann: Machine) -> None:
