@@ -254,6 +254,7 @@ class VanishedCheck:
             result = await self.upstream.confirm_absent(key, controls)
         if result is Availability.SERVED:
             self.store.zip_checks.record_served(key.module, self.upstream.id)
+            self._planned_state = None  # This zip is now the best control.
         elif result is Availability.ABSENT:
             self.store.zip_checks.record_missing(key.module)
             self.store.vanished.add([name])

@@ -166,12 +166,12 @@ class PolicyClient:
             with suppress(UpstreamFailed):
                 await self._probe_proxy(base, other, None, reads_body=True)
                 return True
-        if len(controls.zips) >= MAX_CONTROL_ZIPS or base.startswith("file:"):
-            return False
-        if status == 410:
+        if status == 410:  # That is deliberate if an unknown zip gets a 404.
             unknown = await self._control_request(base, ZIP_CONTROL_PATH, None)
             if unknown is not None and unknown.attempts[-1].status == 404:
                 return True
+        if len(controls.zips) >= MAX_CONTROL_ZIPS or base.startswith("file:"):
+            return False
         if b"module" in await self._read(base, f"{path.removesuffix('.zip')}.mod", ResourceKind.MOD):
             return True
         if controls.zips:

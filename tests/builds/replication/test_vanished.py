@@ -122,6 +122,14 @@ async def test_the_only_dependency_vanishes_only_from_a_proxy_that_works(world, 
     assert await calendar.vanished() == {WIDGET}
 
 
+@pytest.mark.parametrize(("status", "expected"), [(404, set()), (410, set(OTHERS[:4]))])
+async def test_all_dependencies_vanish_together_only_if_that_is_deliberate(world, calendar, status, expected):
+    await calendar.start(*OTHERS[:4])
+    world.upstream.fault("/v1.0.0.zip", faults.status(status))
+    await calendar.advance(15 * DAY)
+    assert await calendar.vanished() == expected
+
+
 async def test_a_404_during_a_build_counts_unless_it_is_temporary(world, calendar):
     node = await calendar.start(WIDGET, GADGET)
     await calendar.advance(2 * DAY)
