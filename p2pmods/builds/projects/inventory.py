@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from p2pmods.protocol.replication.needs import Need
 from p2pmods.store.corruption_checks import has_recorded_size
@@ -15,6 +15,9 @@ if TYPE_CHECKING:
 
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.store.store import Store
+
+# In a lookup of more unverified files than this, earlier results stand until the store reports a change.
+MAX_FRESH_LOOKUPS: Final = 500
 
 
 class KeptFile(NamedTuple):
@@ -35,10 +38,13 @@ class Inventory:
         self.pinned_size = store.pinned.size
         self._lock = threading.Lock()
         self._verified: dict[str, KeptFile | None] = {}  # by name, for every file that has been looked up
+        self._by_hash: dict[str, dict[str, KeptFile | None]] = {}  # results for unverified files, by name and hash
         self._stale: set[str] = set()
         self._changes = 0
         self._generation = store.generation
         store.file_rows.on_change.append(self._on_rows_changed)
+        store.pinned.on_change.append(self._on_rows_changed)
+        store.on_damaged.append(lambda key, _h1: self._on_rows_changed([key]))
 
     @property
     def version(self) -> tuple[int, ...]:
@@ -58,7 +64,22 @@ class Inventory:
         with self._lock:
             self._refresh({need.name for need in needs})
             found = {need: self._verified[need.name] for need in needs}
-        return {need: file for need, known in found.items() if (file := known or self._find_by_hash(need))}
+            unverified = [need for need, file in found.items() if file is None and need.h1]
+            results = {need: self._by_hash.setdefault(need.name, {}) for need in unverified}
+        for need, known in results.items():
+            if len(results) > MAX_FRESH_LOOKUPS and need.h1 in known:
+                found[need] = known[need.h1]
+                continue
+            found[need] = self._find_by_hash(need)
+            if found[need] is None and self._has_row(need.key):
+                known.pop(need.h1, None)  # No change is reported when the file is synced, or can be read again.
+            else:
+                known[need.h1] = found[need]
+        return {need: file for need, file in found.items() if file}
+
+    def _has_row(self, key: FileKey) -> bool:
+        pinned = (kind for kind, _, _ in self._store.side_tables.pinned(key.module))
+        return key.kind in pinned or key in self._store.unreadable
 
     def downloaded_since(self, needs: Iterable[Need], at: float) -> int:
         """Return the size of those zips that came over the network after the Unix time `at`. Blocks."""
@@ -71,14 +92,17 @@ class Inventory:
         """Empty the cache if it has far more than the `needed` number of files and their `.info` files."""
         with self._lock:
             if len(self._verified) > 3 * needed + 10_000:
-                self._verified = {}
+                self._verified, self._by_hash = {}, {}
                 self._changes += 1
 
     def _refresh(self, names: set[str]) -> None:
         if self._generation != (generation := self._store.generation):
-            self._generation, self._verified = generation, {}
+            self._generation = generation
+            self._verified, self._by_hash = {}, {}
         while self._stale:
-            self._verified.pop(self._stale.pop(), None)
+            name = self._stale.pop()
+            self._verified.pop(name, None)
+            self._by_hash.pop(name, None)
         unknown = list(names.difference(self._verified))
         self._verified.update(dict.fromkeys(unknown))  # From now on, changes to these files are noticed.
         unreadable = set(map(str, self._store.unreadable.copy()))
@@ -97,7 +121,7 @@ class Inventory:
         return self._store.policy.covers(need.path) and self._store.refusal(need.key) is not None
 
     def _find_by_hash(self, need: Need) -> KeptFile | None:
-        if not need.h1 or self.is_refused(need.name):
+        if self.is_refused(need.name):
             return None
         key, store = need.key, self._store
         row = store.file_rows.get(key, is_scan=True)

@@ -6,7 +6,7 @@ import math
 import time
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -44,6 +44,8 @@ PLATFORMS: Final = frozenset(
 )
 # In seconds. Catalogs must be renewed, and a limit that is a share of the disk can change.
 _REPLAN_INTERVAL: Final = 3600
+_PLAN_DUTY_CYCLE: Final = 0.05  # the share of a processor that plans may take while their inputs keep changing
+_MAX_SKIPPED_POLLS: Final = 6  # to keep to that share
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +85,7 @@ class Replicator:
         self._key = key
         self._limits = limits
         self._private_changes = 0
+        self._next_plan_at = -math.inf
         self._online: dict[str, frozenset[str]] = {}  # by team, as of the last plan
         self._attempts: dict[bytes, _Attempts] = {}
         planner.store.file_rows.on_change.append(self._on_rows_changed)
@@ -98,7 +101,9 @@ class Replicator:
         while True:
             await trio.sleep_until(next_tick(self._limits.poll_interval))
             if state != self._state():
-                if exclusions is self._planner.projects.exclusions:  # A withdrawal does not wait for a build.
+                if exclusions is self._planner.projects.exclusions:  # A withdrawal does not wait.
+                    if time.monotonic() < self._next_plan_at:
+                        continue
                     await self._gate.wait_idle()
                 exclusions = self._planner.projects.exclusions
                 with suppress(StoreError):  # The disk check reports it.
@@ -130,7 +135,7 @@ class Replicator:
             for catalog in view.members.values()
         }
         projects.set_platforms(PLATFORMS & used)
-        self.plan = plan = await trio.to_thread.run_sync(self._planner.plan, views) if views else Plan()
+        self.plan = plan = await trio.to_thread.run_sync(self._make_plan, views) if views else Plan()
         here = no_go()
         for team, view in zip(teams, views, strict=True):
             # An empty catalog withdraws an earlier one.
@@ -142,6 +147,14 @@ class Replicator:
                 team.catalogs.announce(self._key(), view.tag, platform[:32], sets, complete, now=time.time())
             team.is_outdated = False
 
+    def _make_plan(self, views: Sequence[TeamView]) -> Plan:
+        started = time.thread_time()
+        plan = self._planner.plan(views)
+        cost = time.thread_time() - started
+        pause = cost / _PLAN_DUTY_CYCLE
+        self._next_plan_at = time.monotonic() + min(pause, _MAX_SKIPPED_POLLS * self._limits.poll_interval)
+        return plan
+
     def _view(self, team: Team) -> TeamView:
         mesh, catalogs = team.mesh, team.catalogs
         return TeamView(
@@ -152,7 +165,7 @@ class Replicator:
             members=catalogs.members,
             sets=catalogs.sets,
             online=mesh.suppliers(),
-            is_team_module=mesh.policy.is_team_module,
+            is_team_module=cache(mesh.policy.is_team_module),
             spared=mesh.spared(),
             key=team_key(team.name, mesh.team_id),
         )

@@ -9,13 +9,14 @@ import pytest
 import trio
 
 from p2pmods.base.errors import PeerError, StoreError
-from p2pmods.builds.projects import last_copies
+from p2pmods.builds.projects import inventory, last_copies
 from p2pmods.builds.replication import confirmations, team_needs
 from p2pmods.config.values import DiskLimit
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node import build_ingest, build_replication
 from p2pmods.protocol.replication.messages import ConfirmKept
 from p2pmods.protocol.replication.needs import Need
+from simulations.virtual.git_repos import git
 from tests.builds.projects.samples import add_project, project_files, wait_summary, write_files
 from tests.builds.replication.replicas import (
     GADGET,
@@ -112,13 +113,21 @@ async def test_hidden_project_stays_protected_but_is_not_passed_on(world, cluste
     assert (has_copy(bob, LIB), protected(bob)) == (True, {LIB, NEW_LIB})
 
 
-async def test_resting_project_offers_only_its_private_files_and_regains_a_lost_one(world, cluster, days):
+async def test_resting_project_offers_only_its_private_files_and_regains_a_lost_one(
+    world, cluster, days, monkeypatch
+):
+    monkeypatch.setattr(inventory, "MAX_FRESH_LOOKUPS", 0)  # Cached lookups must notice the loss too.
     world.publish(), world.publish(LIB, recorded=False)
     ann = await start(cluster, "ann")
     files = project_files(world, LIB, WIDGET)
     shop = write_files(world.directory / "shop", files)
     await ann.control("POST", "sessions", {"go_sum": files["go.sum"], "project": str(shop)})
-    await wait_until(lambda: offered(ann) == {LIB, WIDGET})
+    git(write_files(world.directory / "secret", {"README": ""}), "init")
+    secret = await add_project(world, ann, name="secret", local=True)
+    files = project_files(world, world.publish(NEW_LIB, recorded=False))
+    nested = write_files(secret / "nested", files)
+    await ann.control("POST", "sessions", {"go_sum": files["go.sum"], "project": str(nested)})
+    await wait_until(lambda: offered(ann) == {LIB, WIDGET} and has_copy(ann, NEW_LIB))
     days.append(35)
     await wait_until(lambda: offered(ann) == {LIB})
     shutil.rmtree(shop)
@@ -171,6 +180,12 @@ async def test_node_confirms_only_what_the_team_knows_and_nothing_while_it_evict
     async with ann.node.commands.projects.team._copier._disk_limiter.evicting:
         with pytest.raises(PeerError, match="cannot confirm"):
             await confirmations._ask(mesh, ann.node.node_id, needs)
+    stored = ann.node.store.file_rows.get(LIB_ZIP)
+    world.upstream.remove(LIB)
+    bob.node.store.remove(LIB)  # Nobody can repair it.
+    stored.path.chmod(0o600)
+    stored.path.write_bytes(bytes(stored.size))
+    assert await confirmations._ask(mesh, ann.node.node_id, needs) == []
 
 
 @pytest.mark.parametrize("lost", [["projects.json"], ["projects.json", "last-needs.json"]])
