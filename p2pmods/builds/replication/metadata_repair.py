@@ -7,6 +7,7 @@ a restart forgets none.
 
 from __future__ import annotations
 
+import heapq
 import math
 import os
 import time
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
     from p2pmods.sources.sumdb_client.interface import SumdbClient
     from p2pmods.store.store import Store
 
-_CHECKS_PER_ROUND: Final = 200  # files that are checked again in each round, in turn
+_CHECKS_PER_ROUND: Final = 500  # files; each takes about a signature check
 _ATTEMPT_RATE: Final = 0.1  # per second; often no member has the metadata
 _ATTEMPT_BURST: Final = 200
 _PAUSE_FACTOR: Final = 100  # how many times as long as it took to list the files the next listing waits
@@ -50,7 +51,7 @@ class _Attempts(NamedTuple):
 
 
 class MetadataRepair:
-    """A background task that works in rounds. Each checks the new files, and some of the others."""
+    """A background task that works in rounds. Each checks the newest unchecked files, and then others in turn."""
 
     def __init__(
         self,
@@ -98,21 +99,23 @@ class MetadataRepair:
         files, cost = await trio.to_thread.run_sync(self._list_files, self._teams())
         self._next_round_at = trio.current_time() + _PAUSE_FACTOR * cost
         self._gaps = {need: tried for need, tried in self._gaps.items() if need in files}
-        kept = [need for need in self._complete if need in files]
-        self._complete = dict.fromkeys(kept[_CHECKS_PER_ROUND:])
-        for need in files.difference(self._complete, self._gaps):
+        self._complete = {need: None for need in self._complete if need in files}
+        unchecked = [need for need in files if need not in self._complete and need not in self._gaps]
+        for need in [*unchecked, *self._complete][:_CHECKS_PER_ROUND]:
+            self._complete.pop(need, None)
             await self._check(need)
 
-    def _list_files(self, teams: Sequence[Mesh]) -> tuple[set[Need], float]:
-        """Return the teams' private files and the vanished zips, and the CPU time that this took. Blocks."""
+    def _list_files(self, teams: Sequence[Mesh]) -> tuple[dict[Need, None], float]:
+        """Return the vanished zips and the teams' private files, newest first, and the CPU time taken. Blocks."""
         store, started = self._store, time.thread_time()
         is_shared = cache(lambda path: any(mesh.policy.is_team_module(path) for mesh in teams))
         shared = [file for file in store.pinned.all_files() if is_shared(file.key.module.path)]
         for path in filter(is_shared, store.counts.unproven_by_path()):
             shared += store.file_rows.signed(path)
-        files = {Need(str(file.key), file.h1) for file in shared if file.h1 and file.source.kind.is_untrusted}
-        files.update(need for need in map(Need, store.vanished.names()) if store.has(need.key))
-        return files, time.thread_time() - started
+        shared.sort(key=lambda file: file.source.at, reverse=True)
+        files = [need for need in map(Need, store.vanished.names()) if store.has(need.key)]
+        files += [Need(str(file.key), file.h1) for file in shared if file.h1 and file.source.kind.is_untrusted]
+        return dict.fromkeys(files), time.thread_time() - started
 
     async def _check(self, need: Need) -> bool:
         """Record and return whether the file has all of its metadata."""
@@ -161,7 +164,8 @@ class MetadataRepair:
     async def _fill_gaps(self) -> None:
         backoff = Backoff(self._limits.poll_interval, self._limits.max_missing_delay)
         now = trio.current_time()
-        for tried, need in sorted((tried, need) for need, tried in self._gaps.items() if tried.next_at <= now):
+        due = ((tried, need) for need, tried in self._gaps.items() if tried.next_at <= now)
+        for tried, need in heapq.nsmallest(_ATTEMPT_BURST, due):
             if not self._rate_limit.has_token(now=trio.current_time()):
                 return
             if await self._gate.wait_turn(for_others=False) is not None:
