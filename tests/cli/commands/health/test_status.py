@@ -324,11 +324,12 @@ def test_a_covered_outage_says_what_is_down_and_what_still_builds() -> None:
         {"projects": projects_of(["/web"], ["/cli"])},
         {"health": {**FAILING, "captive": True}},
         {"health": {**FAILING, "failing": [{"host": "h", "reason": "r", "code": "certificate-untrusted"}]}},
-        {"failures": [{"at": float("inf"), "name": "example.com/a"}]},
+        {"failures": [{"at": 0.0, "name": "example.com/a"}]},
         {"swarms": [{**OFFICE, "is_secret_stale": True}]},
     ],
 )
-def test_any_other_outage_needs_attention(changes: dict[str, Any]) -> None:
+def test_any_other_outage_needs_attention(changes: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("p2pmods.node.control.outage.RECENT_FAILURE_AGE", float("inf"))
     lines = summary(in_outage(**changes))
     assert lines[0].endswith("attention.")
     assert ("HTTPS_PROXY" in "\n".join(lines)) == ("upstream" in changes)
