@@ -256,7 +256,7 @@ def _private_patterns(report: StatusReport) -> Iterator[Finding]:
 
 
 def _uninspected(report: StatusReport) -> Iterator[Finding]:
-    if (command := report.get("uninspected")) and time.time() - command["at"] < UNINSPECTED_AGE:
+    if (command := report.get("uninspected")) and abs(time.time() - command["at"]) < UNINSPECTED_AGE:
         text = f"the node could not use the project and credentials of a `go` command, because it {command['cause']}"
         yield notice("commands", text, command["hint"])
 
