@@ -88,9 +88,10 @@ def start_and_stop(config: Config, stop: StopAt) -> list[BaseException | None]:
 
 
 @pytest.mark.parametrize("mesh", [False, True], ids=["alone", "in a mesh"])
-def test_node_stops_cleanly_at_every_step_of_its_startup(tmp_path: Path, mesh: bool) -> None:
+@pytest.mark.parametrize("first", [1, *(pytest.param(step, marks=pytest.mark.long) for step in (2, 3, 4))])
+def test_node_stops_cleanly_at_every_step_of_its_startup(tmp_path: Path, mesh: bool, first: int) -> None:
     config = make_config(tmp_path, mesh=mesh)
-    for number in range(1, MAX_STEPS):
+    for number in range(first, MAX_STEPS, 4):
         stop = StopAt(number)
         assert start_and_stop(config, stop) == [None], number
         assert not (config.data / NODE_FILE).exists()

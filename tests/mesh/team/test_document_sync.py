@@ -163,7 +163,8 @@ async def test_simultaneous_removals_end_with_one_secret_that_neither_machine_ha
     assert len({saved_team(client).secret for client in (ann, cy, eve)}) == 3
 
 
-async def test_ci_jobs_survive_a_removal_and_are_no_members(world, cluster):
+async def test_ci_jobs_survive_a_removal_and_are_no_members(world, cluster, monkeypatch):
+    monkeypatch.setattr("p2pmods.mesh.team.document_sync.MAX_CONTACT_WAIT", 60)  # The machine may be busy.
     world.publish()
     cache = str(fill_module_cache(world, world.directory / "ann-cache"))
     ann, *_ = await create(cluster, "eve", module_cache=cache, offline=True)

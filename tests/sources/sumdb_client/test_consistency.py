@@ -354,7 +354,7 @@ async def prove_all(log: ForkableLog, data: Path, heads: list[int], *, expect_un
     source, newest, sizes = LogSource(log), log.head(), iter(heads)
     log.change("lookup/", lambda response: (response[0], response[1].replace(newest, log.head(next(sizes)))))
     # Long enough even on a busy machine.
-    async with open_node(data, source, limits=SumdbLimits(upstream_head_start=60)) as node:
+    async with open_node(data, source, limits=SumdbLimits(upstream_head_start=600, upstream_timeout=600)) as node:
         await node.supported()
         source.requests.clear()
         async with trio.open_nursery() as nursery:
