@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import random
 import time
 from contextlib import suppress
 from dataclasses import dataclass
@@ -22,7 +23,7 @@ from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.protocol.replication.catalogs import keepers
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -46,6 +47,7 @@ PLATFORMS: Final = frozenset(
 _REPLAN_INTERVAL: Final = 3600
 _PLAN_DUTY_CYCLE: Final = 0.05  # the share of a processor that plans may take while their inputs keep changing
 _MAX_SKIPPED_POLLS: Final = 6  # to keep to that share
+_PRIVATE_BATCH_SIZE: Final = 128  # files; a teammate must look up each of them before the request times out
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,20 +196,27 @@ class Replicator:
         return trio.current_time() >= tried.next_at or not job.holders <= tried.holders
 
     async def _copy_set(self, team: Team, job: Job) -> None:
-        await self._gate.wait_idle(for_others=True)
-        versions = iter(await self._copier.find_available(team.mesh, job.missing))
-        async with open_tasks() as tasks:
-            for _ in range(self._limits.max_copies_in_flight):
-                tasks.start_soon(partial(self._copy_versions, team, job, versions))
+        for batch in await trio.to_thread.run_sync(_batches, job.missing):
+            await self._gate.wait_idle(for_others=True)
+            available = await self._copier.find_available(team.mesh, batch)
+            versions = iter(available)
+            async with open_tasks() as tasks:
+                for _ in range(self._limits.max_copies_in_flight):
+                    tasks.start_soon(partial(self._copy_versions, team, job, versions))
+            if self._must_stop(job) or not (available or job.holders):
+                return
 
     async def _copy_versions(self, team: Team, job: Job, versions: Iterator[Sequence[Need]]) -> None:
         for needs in versions:
             self.problem = await self._gate.wait_turn(for_others=True)
-            if self.problem is not None or all(other.digest != job.digest for other in self.plan.jobs):
-                return
-            if any(other.demand > job.demand and self._is_due(other) for other in self.plan.jobs):
+            if self._must_stop(job):
                 return
             await self._copier.copy_needs(team.mesh, needs)
+
+    def _must_stop(self, job: Job) -> bool:
+        if self.problem is not None or all(other.digest != job.digest for other in self.plan.jobs):
+            return True
+        return any(other.demand > job.demand and self._is_due(other) for other in self.plan.jobs)
 
     def known_teams(self) -> list[TeamNeeds]:
         """Return a snapshot of each team. Thread-safe."""
@@ -251,3 +260,12 @@ class Replicator:
             have.discard(team.mesh.node_id)
             need.discard(team.mesh.node_id)
         return {"have": sorted(have), "need": sorted(need)} if have or need else None
+
+
+def _batches(needs: Collection[Need]) -> list[list[Need]]:
+    """Split the files of a job. The order is random, because an attempt may end after the first batch."""
+    private = sorted(need for need in needs if need.h1)
+    batches = [private[start : start + _PRIVATE_BATCH_SIZE] for start in range(0, len(private), _PRIVATE_BATCH_SIZE)]
+    random.shuffle(batches)
+    first, *others = batches or [[]]
+    return [first + [need for need in needs if not need.h1], *others]

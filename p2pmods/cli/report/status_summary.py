@@ -153,7 +153,8 @@ def bucket_text(bucket: BucketReport) -> str:
         state = "uploads are failing"
     else:
         state = "uploads not counted yet" if uploads["queued"] is None else "no uploads waiting"
-    return f"{printable(bucket['url'])} ({state}{'; includes private modules' * bucket['private']})"
+    private = "; includes private modules, unsigned ones by hash only" if bucket["private"] else ""
+    return f"{printable(bucket['url'])} ({state}{private})"
 
 
 def saved_text(report: StatusReport) -> str:

@@ -122,15 +122,23 @@ class Eviction:
         for entry in zips:
             stop_if_cancelled()
             if (row := store.file_rows.get(entry.key, is_scan=True)) is not None:
-                file = self._add(row, entry.last_used, current)
-                file.has_stray_copy = entry.in_module_cache
+                file = self._add(row, entry.last_used, current, has_stray_copy=entry.in_module_cache)
                 self._zips[file] = entry
         for row in pinned:
             self._add(row, store.pinned.last_used(row), current)
 
-    def _add(self, row: StoredFile, last_used: float, interest: Interest) -> Candidate:
+    def _add(
+        self, row: StoredFile, last_used: float, interest: Interest, *, has_stray_copy: bool = False
+    ) -> Candidate:
         name, h1 = str(row.key), row.h1 or ""
-        file = Candidate(key=row.key, h1=h1, size=row.size, last_used=last_used, worth=interest.worth(name))
+        file = Candidate(
+            key=row.key,
+            h1=h1,
+            size=row.size,
+            last_used=last_used,
+            worth=interest.worth(name),
+            has_stray_copy=has_stray_copy,
+        )
         is_copy = row.source.kind in (SourceKind.PEER, SourceKind.MODULE_CACHE)
         if not row.proven and (is_copy or self._store.pinned.has_unknown_source(row)):
             file.worth = max(file.worth, Worth.MOVED_ON)  # It may be older than the record of last needs.
