@@ -51,7 +51,7 @@ class Event:
 
 @dataclass(frozen=True, slots=True)
 class _Card:
-    """An event that is still to come, on one laptop or on all that it can happen to."""
+    """An event that is still to come, on one laptop or on all that it can happen to, which must be at least two."""
 
     kind: Kind
     is_for_all: bool = False
@@ -96,7 +96,7 @@ class _Generator:
         self._rng.shuffle(deck)
         for day in sorted(self._rng.sample(range(1, YEAR), len(deck))):
             self._advance(day)
-            while (card := next((card for card in deck if self._candidates(card.kind)), None)) is None:
+            while (card := next(filter(self._is_possible, deck), None)) is None:
                 self._advance(self._day + 1)
             deck.remove(card)
             self._play(card)
@@ -110,6 +110,9 @@ class _Generator:
             if ending.day <= self._day:
                 self._endings.remove(ending)
                 self._events.append(ending)
+
+    def _is_possible(self, card: _Card) -> bool:
+        return len(self._candidates(card.kind)) >= (2 if card.is_for_all else 1)
 
     def _candidates(self, kind: Kind) -> list[str]:
         """Return the laptops to which this can happen now."""

@@ -65,12 +65,13 @@ class Year:
     seed: int
     history: list[str] = field(default_factory=list)
     faults: list[str] = field(default_factory=list)
+    excused: list[str] = field(default_factory=list)
     counts: dict[str, int] = field(default_factory=dict)
 
     def describe(self) -> str:
         if self.faults:
             return "\n".join([f"seed {self.seed} FAILED", *self.history])
-        return f"seed {self.seed} passed"
+        return f"seed {self.seed} passed; excused: {', '.join(self.excused) or 'none'}"
 
 
 def make_plan(directory: Path, go: Path, checkout: Path = ROOT, older: Path | None = None) -> Plan:
@@ -188,6 +189,7 @@ class _Run:
     def _count(self, *, is_complete: bool) -> None:
         oracle = self._oracle
         excused = set(filter(oracle.is_excused, oracle.wanted()))
+        self._year.excused.extend(sorted(map(str, excused)))
         checked = oracle.wanted() - excused if is_complete else set()
         origins = Counter(version.origin for version in checked & oracle.protected())
         self._year.counts.update(

@@ -27,6 +27,7 @@ def test_every_history_is_possible_and_has_every_kind_of_event(is_mixed: bool) -
         events = random_history(seed, is_mixed=is_mixed)
         assert events == random_history(seed, is_mixed=is_mixed) == sorted(events, key=lambda event: event.day)
         assert {event.kind for event in events} | {Kind.UPGRADE_NODE} == set(Kind)
+        assert {event.kind for event in events if len(event.laptops) > 1} >= {Kind.LIMIT_DISK, Kind.JUMP_AHEAD}
         online, left_on, upgraded = set(FOUNDERS), {}, set()
         for event, name in ((it, laptop) for it in events for laptop in it.laptops):
             assert (name not in online) == (event.kind in (Kind.JOIN, Kind.RETURN, Kind.REMOVE))
