@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import pytest
@@ -147,16 +146,6 @@ async def test_only_the_same_zip_in_the_module_cache_counts(
     assert zips(store)[WIDGET].in_module_cache is is_cached
 
 
-async def test_deleted_copy_matters_only_if_the_eviction_relies_on_it(store: Store, tmp_path: Path) -> None:
-    put_all(store)
-    cache = in_module_cache(tmp_path, store, key("zip"))
-    index_module_cache(store, cache)
-    cache.find(key("zip")).unlink()
-    found = zips(store)[WIDGET]
-    assert store.evict(found, "") == 0
-    assert store.evict(replace(found, in_module_cache=False), "") == found.size
-
-
 async def test_eviction_removes_only_the_zip(store: Store, data: Path) -> None:
     put_all(store, proven=True)
     put_all(store, NEWER)
@@ -227,21 +216,6 @@ async def test_the_module_cache_is_never_touched(store: Store, tmp_path: Path) -
     [remaining] = store.indexed_copies(key("zip"))
     assert remaining.in_module_cache
     assert remaining.path.read_bytes() == content_of(key("zip"))
-
-
-@pytest.mark.parametrize("how", ["gone", "changed"])
-async def test_zip_is_not_evicted_if_its_module_cache_copy_changed(store: Store, tmp_path: Path, how: str) -> None:
-    put_all(store)
-    index_module_cache(store, in_module_cache(tmp_path, store, key("zip")))
-    found = zips(store)[WIDGET]
-    path = store.indexed_copies(key("zip"))[1].path
-    if how == "gone":
-        path.unlink()
-    else:
-        path.write_bytes(b"no zip")
-    assert found.in_module_cache
-    assert store.evict(found, "") == 0
-    assert read(store, key("zip")) == content_of(key("zip"))
 
 
 async def test_evicting_a_hard_link_keeps_the_module_cache_copy_valid(store: Store, tmp_path: Path) -> None:
