@@ -149,11 +149,7 @@ class Oracle:
         Members whose clocks disagree owe each other nothing until they agree again.
         """
         online = {name: member for name, member in self.members.items() if member.is_online}
-        due = files_of(
-            version
-            for version in self.protected()
-            if version.origin is not Origin.PUBLIC or self._is_noticed(self.gone[version])
-        )
+        due = files_of(filter(self._must_be_passed_on, self.protected()))
         owed = set()
         for name, member in online.items():
             offered: set[File] = set()
@@ -165,6 +161,12 @@ class Oracle:
             if member.has_room:
                 owed |= {(name, file) for file in offered - member.copies - self._unnoticed_damage(member)}
         return owed
+
+    def _must_be_passed_on(self, version: Version) -> bool:
+        """A dropped version counts once nodes can have noticed, and its go.mod only while its zip exists."""
+        if version.origin is not Origin.PUBLIC:
+            return True
+        return self._is_noticed(self.gone[version]) and any(file.h1 == version.zip_h1 for file in self._stored())
 
     def _unnoticed_damage(self, member: Member) -> set[File]:
         return {file for file, day in member.damaged.items() if member.is_older or not self._is_noticed(day)}

@@ -114,6 +114,15 @@ def test_dropped_and_damaged_files_are_owed_once_a_node_can_have_noticed(origin:
     assert oracle.owed({}) == {("bob", ZIP)}
 
 
+def test_the_go_mod_of_a_dropped_version_is_owed_while_its_zip_exists() -> None:
+    oracle, _ = team_with(Origin.PUBLIC)
+    oracle.day = NOTICE_DAYS
+    oracle.members["dan"] = Member()
+    assert ("dan", File("lib@v1.0.0.mod", "mod")) in oracle.owed({})
+    del oracle.members["ada"]
+    assert not oracle.owed({})
+
+
 def test_only_intact_files_outside_the_quarantine_are_copies(tmp_path: Path) -> None:
     module, rng = ModuleVersion("example.org/lib", "v1.0.0"), random.Random(0)
     content = rng.randbytes(2000)
