@@ -27,7 +27,7 @@ from p2pmods.node.build_upstream import UpstreamParts, build_upstream
 from p2pmods.node.handle import Node
 from p2pmods.node.node_file import NodeFile, remove_node_file, write_node_file
 from p2pmods.node.status import StatusReporter
-from p2pmods.proxy.maintenance.eviction import UpstreamProbes
+from p2pmods.proxy.maintenance.upstream_probes import UpstreamProbes
 from p2pmods.store.deletion_rule import Backup
 
 if TYPE_CHECKING:
@@ -78,7 +78,7 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
         upstream,
         sumdb,
         lambda: replication.interest(),
-        lambda: _backups(core, upstream, replication, sharing),
+        lambda: _backups(context, core, upstream, replication, sharing),
         lambda key: fetch.fetcher.get_uncommitted(key),
     )
     fetch: FetchParts = build_fetch(context, core, upstream, sumdb, ingest, reader)
@@ -97,11 +97,17 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
 
 
 def _backups(
-    core: CoreParts, upstream: UpstreamParts, replication: ReplicationParts, sharing: SharingParts
+    context: NodeContext,
+    core: CoreParts,
+    upstream: UpstreamParts,
+    replication: ReplicationParts,
+    sharing: SharingParts,
 ) -> dict[Backup, Confirm]:
     """Return the ways in which this node can confirm that a file exists elsewhere."""
-    probes = UpstreamProbes(lambda: upstream.client, core.privacy.counts_as_public)
+    probes = UpstreamProbes(context.store, lambda: upstream.client, core.privacy.counts_as_public)
     backups: dict[Backup, Confirm] = {Backup.UPSTREAM: probes.confirm}
+    if not core.network.is_metered:
+        backups[Backup.UPSTREAM_CONTENT] = probes.confirm_content
     if sharing.bucket_writer is not None:
         backups[Backup.BUCKET] = sharing.bucket_writer.confirm
     if replication.confirmations is not None:

@@ -48,8 +48,9 @@ class Backup(IntEnum):
 
     BUCKET = 0
     UPSTREAM = 1
-    TEAM = 2
-    NONE = 3
+    UPSTREAM_CONTENT = 2  # for an unverified file, whose name may have other content by now
+    TEAM = 3
+    NONE = 4
 
 
 class Interest(NamedTuple):
@@ -79,6 +80,7 @@ class Candidate:
     is_in_use: bool = False  # A build may be about to read it.
     is_queued: bool = False  # for an upload to the bucket
     is_from_vcs: bool = False
+    is_public: bool = False  # It is verified and has not vanished, so the upstream may only be out of reach.
     has_stray_copy: bool = False  # Go's module cache or some peer has it too, but may delete it at any time.
 
 
@@ -126,13 +128,13 @@ def choose_deletions(files: Sequence[Candidate], shortage: Shortage) -> list[Can
 
     chosen.fill(shortage.wished, (file for file in unwanted if not file.is_queued))
     if chosen.size < shortage.needed:
-        over_budget = _size(file for file in files if file.demand or is_last_copy(file)) - shortage.budget
-        for_others = (file for file in replaceable if file.demand is not Demand.OWN and not file.is_queued)
-        chosen.fill(min(shortage.ample, chosen.size + over_budget), for_others)
+        surplus = _beyond_budget(files, [file for file in replaceable if not file.is_queued], shortage.budget)
+        chosen.fill(shortage.ample, (file for file in replaceable if file in surplus))
 
     # Nothing is lost for the sake of replaceable files that can go soon, or without ending the shortage.
     in_use = _size(file for file in files if file.is_in_use and file.backup is not Backup.NONE)
     soon = in_use + _size(file for file in unwanted if file.is_queued)
+    soon += _size(file for file in idle if is_last_copy(file) and file.is_public and not file.demand)
     unqueued = [file for file in expendable if not file.is_queued]
     if chosen.can_complete(shortage.needed - soon, unqueued):
         chosen.fill(shortage.ample - soon, unqueued)
@@ -144,6 +146,15 @@ def choose_deletions(files: Sequence[Candidate], shortage: Shortage) -> list[Can
     if chosen.can_complete(shortage.overflow, never_needed):  # A busy server always has files in use.
         chosen.fill(shortage.overflow, never_needed)
     return list(chosen.files)
+
+
+def _beyond_budget(files: Sequence[Candidate], replaceable: Sequence[Candidate], budget: float) -> set[Candidate]:
+    """Return the files that the node would not copy again, since it spends its budget on the highest demand first."""
+    surplus = _Selection()
+    for demand in sorted(set(Demand) - {Demand.NONE, Demand.OWN}, reverse=True):
+        funded = _size(file for file in files if file.demand >= demand or (is_last_copy(file) and not file.is_public))
+        surplus.fill(funded - budget, (file for file in replaceable if file.demand is demand))
+    return set(surplus.files)
 
 
 class _Selection:
@@ -184,8 +195,8 @@ def _cost_of_replacing(file: Candidate) -> tuple[float, ...]:
 
 def _cost_of_losing(file: Candidate) -> tuple[float, ...]:
     if file.worth is Worth.MOVED_ON:
-        return file.is_queued, file.worth, bool(file.demand), file.last_used
-    return file.is_queued, file.worth, not file.has_stray_copy, file.is_from_vcs, file.last_used
+        return file.is_queued, file.worth, bool(file.demand), not file.is_public, file.last_used
+    return file.is_queued, file.worth, not file.has_stray_copy, not file.is_public, file.is_from_vcs, file.last_used
 
 
 def _size(files: Iterable[Candidate]) -> int:

@@ -29,6 +29,7 @@ def random_file(rng):
         backup=rng.choice([*Backup, Backup.NONE, Backup.NONE]),
         is_in_use=rng.random() < 0.1,
         is_queued=rng.random() < 0.1,
+        is_public=rng.random() < 0.3,
         is_from_vcs=rng.random() < 0.2,
         has_stray_copy=rng.random() < 0.3,
     )
@@ -71,9 +72,9 @@ def test_file_stays_ahead_of_its_step_only_while_someone_wants_it(cases):
                 assert file.demand or file.is_in_use or file.is_queued
 
 
-def test_versions_that_projects_moved_on_from_go_oldest_first(cases):
+def test_private_versions_that_projects_moved_on_from_go_oldest_first(cases):
     for _, chosen, kept in cases:
-        newest = max((file.last_used for file in chosen if step_of(file) == 4), default=0)
+        newest = max((file.last_used for file in chosen if step_of(file) == 4 and not file.is_public), default=0)
         for file in kept:
             if step_of(file) == 4 and file.last_used < newest:
                 assert file.demand or file.is_in_use or file.is_queued
@@ -112,3 +113,15 @@ def test_old_private_versions_do_not_crowd_out_what_projects_use():
 def test_busy_server_keeps_to_its_limit():
     busy, old = file_of(700, backup=Backup.UPSTREAM, is_in_use=True), [file_of(100) for _ in range(5)]
     assert choose_deletions([busy, *old], Shortage.within(1200, 1000, 0.75)) == old[:2]
+
+
+def test_file_that_would_be_copied_again_does_not_pay_for_a_lower_demand():
+    team = [file_of(10, Worth.NEEDED, backup=Backup.UPSTREAM, demand=Demand.KEPT_FOR_TEAM) for _ in range(45)]
+    used, old = file_of(150, Worth.MOVED_ON, demand=Demand.USED), file_of(210, Worth.MOVED_ON)
+    assert choose_deletions([*team, used, old], Shortage.within(810, 1000, 0.5)) == [old]
+
+
+@pytest.mark.parametrize("worth", Worth)
+def test_outage_costs_no_private_version_while_public_ones_fill_the_cache(worth):
+    private, public = file_of(50, Worth.MOVED_ON), [file_of(10, worth, 1, is_public=True) for _ in range(76)]
+    assert private not in choose_deletions([private, *public], Shortage.within(810, 1000, 0.5))

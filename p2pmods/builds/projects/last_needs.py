@@ -22,7 +22,6 @@ MAX_UNSEEN: Final = 500  # entries that are out of sight; older ones are merged,
 MAX_FORMER: Final = 50_000  # zips that are remembered as needed earlier
 # These are the values of `Owner.project` that name no project.
 PUBLISHED: Final = "published"  # the versions that the member has published
-UNPUBLISHED: Final = "unpublished"  # those of them that it no longer announces
 INHERITED: Final = "inherited"  # the member's files that other members have passed on
 MERGED: Final = "merged"  # the files of entries that have lost their own
 ANY_MEMBER: Final = "00000000"  # the `Owner.member` of merged entries
@@ -134,8 +133,8 @@ def _replace_seen(entries: dict[Owner, Entry], sighting: Sighting, find_kept: Fi
         unlisted = [need for need in old.needs if need.name not in names]
         if owner in sighting.incomplete:
             entries[owner] = Entry((*needs, *unlisted))
-        elif owner.project == PUBLISHED:  # Nobody moves on from a published version.
-            _add(entries, owner._replace(project=UNPUBLISHED), find_kept(unlisted), State.WITHDRAWN)
+        elif owner.project == PUBLISHED:  # Nobody moves on from a published version, so its member has lost it.
+            entries[owner] = Entry((*needs, *(need._replace(size=0) for need in find_kept(unlisted))))
         else:
             dropped += find_kept(unlisted)
     return dropped
@@ -147,7 +146,8 @@ def _retire_unseen(entries: dict[Owner, Entry], sighting: Sighting, find_kept: F
             continue
         kept = tuple(find_kept(needs)) if state is State.SEEN else needs
         was_unlisted = (owner.team, owner.member) in sighting.expired and owner.project != INHERITED
-        entries[owner] = Entry(kept, State.WITHDRAWN if sighting.is_present(owner) or was_unlisted else State.ABSENT)
+        is_withdrawn = (sighting.is_present(owner) or was_unlisted) and owner.project != PUBLISHED
+        entries[owner] = Entry(kept, State.WITHDRAWN if is_withdrawn else State.ABSENT)
 
 
 def _inherit(entries: dict[Owner, Entry], sighting: Sighting, find_kept: FindKept) -> None:

@@ -74,7 +74,7 @@ class ProjectReports:
         reports = [report for report in self._reports(proxies) if report["added"] or report["exists"]]
         return {
             "projects": reports,
-            "resting": self._resting(),
+            "resting": self.resting(),
             "replication": self.replication(),
             "unconfirmed": self.projects.unconfirmed(),
         }
@@ -95,7 +95,7 @@ class ProjectReports:
             "min_online": min((item["online"] for item in copies), default=None),
             "replication": self.replication(),
             "unconfirmed": self.projects.unconfirmed(),
-            "resting": len(self._resting()),
+            "resting": len(self.resting()),
         }
         with suppress(StoreError):  # The other keys do not depend on the record of last needs.
             summary["vanished"] = self.vanished()
@@ -136,7 +136,7 @@ class ProjectReports:
         versions.sort(key=lambda item: (item["copies"], not item["projects"], not item["resting"]))
         return {"count": len(versions), "versions": versions}
 
-    def _resting(self) -> list[RestingProject]:
+    def resting(self) -> list[RestingProject]:
         """Return the resting projects, except those whose directories are known to be gone."""
         projects = self.projects.resting()
         deleted = set[str]()

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 _CHECKS_PER_ROUND: Final = 500  # files; each takes about a signature check
 _ATTEMPT_RATE: Final = 0.1  # per second; often no member has the metadata
 _ATTEMPT_BURST: Final = 200
-_PAUSE_FACTOR: Final = 100  # how many times as long as it took to list the files the next listing waits
+_PAUSE_FACTOR: Final = 100  # how many times as long as a round took the next one waits
 
 
 class _Attempts(NamedTuple):
@@ -97,13 +97,15 @@ class MetadataRepair:
 
     async def _find_gaps(self) -> None:
         files, cost = await trio.to_thread.run_sync(self._list_files, self._teams())
-        self._next_round_at = trio.current_time() + _PAUSE_FACTOR * cost
+        started = time.thread_time()
         self._gaps = {need: tried for need, tried in self._gaps.items() if need in files}
         self._complete = {need: None for need in self._complete if need in files}
         unchecked = [need for need in files if need not in self._complete and need not in self._gaps]
         for need in [*unchecked, *self._complete][:_CHECKS_PER_ROUND]:
             self._complete.pop(need, None)
             await self._check(need)
+        cost += time.thread_time() - started
+        self._next_round_at = trio.current_time() + min(_PAUSE_FACTOR * cost, self._limits.reread_interval)
 
     def _list_files(self, teams: Sequence[Mesh]) -> tuple[dict[Need, None], float]:
         """Return the vanished zips and the teams' private files, newest first, and the CPU time taken. Blocks."""

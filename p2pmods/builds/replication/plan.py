@@ -14,7 +14,7 @@ from p2pmods.builds.replication.team_needs import member_name, needs_to_pass_on,
 from p2pmods.go.gocmd.toolchain_selection import may_cause_switch
 from p2pmods.protocol.replication.catalogs import TEAM_QUOTA, ProjectSet, disk_space, keepers, within_quota
 from p2pmods.protocol.replication.go_lines import encode_go_lines
-from p2pmods.protocol.replication.messages import PUBLISHED, REPOSITORIES, USED
+from p2pmods.protocol.replication.messages import PUBLISHED, REPOSITORIES, USED, passed_on_for
 from p2pmods.protocol.replication.needs import MAX_NEEDS, Need
 from p2pmods.protocol.replication.placement import Candidate, choose, split
 from p2pmods.store.deletion_rule import Demand
@@ -222,7 +222,9 @@ class Planner:
         # Even in a large team, these sets must leave the team's quota to the projects.
         max_files = min(MAX_NEEDS, TEAM_QUOTA[1] // (2 * len({*team.members, team.node})))
         for name, extra in extras.items():
-            named = frozenset[Need]().union(*(item.needs for item in sets.values()))
+            named = frozenset[Need]().union(*(sets[other].needs for other in sets if not passed_on_for(other)))
+            if USED in sets:  # That set protects nothing.
+                named = named.difference(select_irreplaceable(sets[USED].needs, self.store.vanished.names()))
             new = (entry for entry in map(entry_for, extra) if entry and entry.size and entry not in named)
             sets[name] = ProjectSet.of(islice(new, max_files))
         resting = [project for project in self.projects.resting() if is_included(project.whole_location)]
@@ -294,12 +296,14 @@ class Planner:
 
     def _resting_sets(self, team: TeamView, projects: Sequence[KnownProject]) -> dict[bytes, ProjectSet]:
         """Return the sets of resting projects. Only irreplaceable files have a size, so nobody copies the others."""
-        found = self.inventory.find({need for project in projects for need in project.needs()})
+        rests = self.last_copies.irreplaceable({need for project in projects for need in project.rest})
+        found = rests | self.inventory.find({need for project in projects for need in project.needs()})
         entry_for = cache(partial(self._entry, team, found))
         decide = cache(self.privacy.for_project)
         sets = {}
         for project in projects:
-            allowed = (need for need in project.needs() if decide(project.settings.private, need.path).is_allowed)
+            needs = islice((*project.needs(), *(need for need in project.rest if need in rests)), MAX_NEEDS)
+            allowed = (need for need in needs if decide(project.settings.private, need.path).is_allowed)
             entries = list(filter(None, map(entry_for, allowed)))
             offered = set(select_irreplaceable(entries, self.store.vanished.names()))
             sets[project.id] = ProjectSet.of(need if need in offered else need._replace(size=0) for need in entries)
@@ -387,7 +391,7 @@ class Planner:
                         demand = _DEMANDS.get(summary.id, Demand.KEPT_FOR_TEAM)
                         if summary.id == PUBLISHED and self.is_seed:  # They may exist nowhere else.
                             demand = Demand.KEPT_FOR_TEAM
-                        if summary.passed_on_for:
+                        if passed_on_for(summary.id):
                             demand = Demand.PASSED_ON
                         offers[Candidate(node, summary.id, needs)] = _Offer(team, team.sets[summary.digest], demand)
         return offers, here

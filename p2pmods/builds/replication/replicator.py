@@ -139,12 +139,11 @@ class Replicator:
         projects.set_platforms(PLATFORMS & used)
         self.plan = plan = await trio.to_thread.run_sync(self._make_plan, views) if views else Plan()
         here = no_go()
+        own_platform = "seed" if self._planner.is_seed else f"{here.system}-{here.machine}"
         for team, view in zip(teams, views, strict=True):
             # An empty catalog withdraws an earlier one.
             if (any(view.role) or view.node in view.members) and team.mesh.policy.access.is_member(view.node):
-                platform = (
-                    f"{here.system}-{here.machine}" if view.role.announces and not self._planner.is_seed else ""
-                )
+                platform = own_platform if view.role.announces else ""
                 sets, complete = plan.announced[view.name], plan.complete[view.name]
                 team.catalogs.announce(self._key(), view.tag, platform[:32], sets, complete, now=time.time())
             team.is_outdated = False

@@ -17,7 +17,7 @@ from p2pmods.builds.projects.last_needs import ANY_MEMBER, INHERITED, Owner, Sta
 from p2pmods.builds.replication.team import read_catalogs
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.replication.catalogs import ProjectSet, keepers
-from p2pmods.protocol.replication.messages import PUBLISHED, USED, passed_on_id
+from p2pmods.protocol.replication.messages import PUBLISHED, USED, passed_on_for, passed_on_id
 from p2pmods.protocol.replication.needs import MAX_NEEDS, Need
 from p2pmods.store.datadir.identity_file import saved_node_id
 
@@ -85,11 +85,11 @@ class TeamNeeds:
             member = member_name(node)
             for summary in catalog.announcement.sets if node != self._node else ():
                 needs = sets[summary.digest].needs
-                if summary.passed_on_for and summary.passed_on_for != member:
-                    owner = Owner(self.key, summary.passed_on_for, INHERITED)
+                if passed_on_for(summary.id) and passed_on_for(summary.id) != member:
+                    owner = Owner(self.key, passed_on_for(summary.id), INHERITED)
                     sighting.passed_on.setdefault(owner, set()).update(needs)
                 elif summary.id != USED:
-                    is_published = summary.id == PUBLISHED or summary.passed_on_for == member
+                    is_published = summary.id == PUBLISHED or passed_on_for(summary.id) == member
                     owner = Owner(self.key, member, last_needs.PUBLISHED if is_published else summary.id.hex())
                     sighting.needs[owner] = sighting.needs.get(owner, ()) + needs
 
@@ -116,7 +116,7 @@ class TeamNeeds:
 
     def claimed_vanished(self) -> set[str]:
         summaries = (summary for item in self._catalogs.members.values() for summary in item.announcement.sets)
-        sets = {self._catalogs.sets[summary.digest] for summary in summaries if summary.passed_on_for}
+        sets = {self._catalogs.sets[summary.digest] for summary in summaries if passed_on_for(summary.id)}
         return {need.name for item in sets for need in item.needs if need.is_zip and not need.h1}
 
     def needs_in(self, record: LastNeeds) -> set[Need]:
@@ -135,7 +135,8 @@ def needs_to_pass_on(
     for owner, (needs, state) in record.entries.items():
         if owner.team == team and state is not State.WITHDRAWN:
             chosen = needs if owner.project == INHERITED else select_irreplaceable(needs, vanished)
-            if unoffered := [need for need in chosen if owner.member not in present or not need.size]:
+            is_announced = state is State.SEEN and owner.member in present
+            if unoffered := [need for need in chosen if not (is_announced and need.size)]:
                 found.setdefault(owner.member, set()).update(unoffered)
     return found
 

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.go.gomod.module import FileKind
-from p2pmods.proxy.maintenance.eviction import Eviction, UpstreamProbes
+from p2pmods.proxy.maintenance.eviction import Eviction
+from p2pmods.proxy.maintenance.upstream_probes import UpstreamProbes
 from p2pmods.sources.upstream.vcs import clones
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.deletion_rule import Backup, Demand, Shortage
@@ -31,8 +32,8 @@ def clean(commands: StoreCommands) -> CleanReport:
     """Evict zips and clones, and return `clean --json`. Call it in a trio worker thread. Raises StoreError."""
     store = commands.store
     commands.projects.follower.check_trees()  # A go.sum may have changed a moment ago.
-    interest = partial(commands.projects.last_copies.interest, _team_demand(commands))
-    probes = UpstreamProbes(commands.upstream, lambda _path: True)
+    interest = partial(commands.projects.last_copies.interest, _demand(commands))
+    probes = UpstreamProbes(store, commands.upstream, lambda _path: True)
     eviction = Eviction(store, interest, {Backup.UPSTREAM: probes.confirm}, has_bucket=commands.writes_to_bucket)
     for file, row in eviction.files.items():
         if not _came_from_a_proxy(commands, row):
@@ -63,14 +64,17 @@ def _none() -> TrafficReport:
     return {"files": 0, "bytes": 0}
 
 
-def _team_demand(commands: StoreCommands) -> dict[str, Demand]:
-    """Return the files that any member has announced or is about to, except those of this machine's repositories."""
+def _demand(commands: StoreCommands) -> dict[str, Demand]:
+    """Return the files that any member has announced or is about to, and those of the listed projects."""
     names = set[str]()
     for team in commands.projects.last_copies.teams():
         names |= trio.from_thread.run(commands.projects.used_files.names)
         names |= team.announced()
-    own = {need.name for project in commands.projects.projects.all() for need in project.rest}
-    return dict.fromkeys(names - own, Demand.ANNOUNCED)
+    projects = commands.projects.projects
+    own = {need.name for project in projects.all() for need in project.rest}
+    listed = {report["directory"] for report in commands.projects.resting()}
+    own.update(need.name for project in projects.resting() if project.directory in listed for need in project.needs())
+    return dict.fromkeys(names, Demand.ANNOUNCED) | dict.fromkeys(own, Demand.OWN)
 
 
 def _came_from_a_proxy(commands: StoreCommands, file: StoredFile) -> bool:

@@ -27,6 +27,12 @@ def passed_on_id(member: str, part: int) -> bytes:
     return _PASSED_ON + part.to_bytes() + bytes.fromhex(member)
 
 
+def passed_on_for(set_id: bytes) -> str:
+    """Return the member in a `passed_on_id`, or "" for any other ID."""
+    number, member = set_id[len(_PASSED_ON)], set_id[len(_PASSED_ON) + 1 :]
+    return member.hex() if set_id.startswith(_PASSED_ON) and number else ""
+
+
 @part
 class SetSummary:
     """An announced set of `count` files. `id` is random, and stays the same when the project changes."""
@@ -37,13 +43,7 @@ class SetSummary:
 
     @property
     def is_project(self) -> bool:
-        return self.id not in (PUBLISHED, USED, REPOSITORIES) and not self.passed_on_for
-
-    @property
-    def passed_on_for(self) -> str:
-        """The member in a `passed_on_id`, or "" for any other set."""
-        part, member = self.id[len(_PASSED_ON)], self.id[len(_PASSED_ON) + 1 :]
-        return member.hex() if self.id.startswith(_PASSED_ON) and part else ""
+        return self.id not in (PUBLISHED, USED, REPOSITORIES) and not passed_on_for(self.id)
 
 
 @part
@@ -51,7 +51,7 @@ class Announcement:
     """What one member needs and keeps.
 
     `tag` is the discovery tag of the team's secret, and `serial` the Unix time, when it was signed. `platform` is
-    GOOS-GOARCH, or "". `kept` is a concatenation of the digest prefixes of the sets that it has completely.
+    GOOS-GOARCH, "seed" or "". `kept` is a concatenation of the digest prefixes of the sets that it has completely.
     """
 
     node: str = attrs.field(validator=size(NODE_ID_SIZE))

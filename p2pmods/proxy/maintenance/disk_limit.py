@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from p2pmods.store.types import StoredZip
 
 PEER_ONLY_REASON: Final = "it was cached only for peers"
+MAX_SLOWDOWN: Final = 6  # of the checks, while the same last copies fill the cache
 
 log = structlog.get_logger()
 
@@ -108,7 +109,8 @@ class DiskLimiter:
         return f"the cache is near its disk_limit ({used_bytes / 1e9:.3g} GB of {limit / 1e9:.3g} GB used)"
 
     def _total_bytes(self) -> int:
-        return self._store.counts.statistics().bytes + self._store.pinned.used_bytes()
+        statistics = self._store.counts.statistics()
+        return statistics.bytes + statistics.pinned_bytes
 
     async def room(self) -> float:
         """Return the bytes that the store can gain before eviction begins. Raises StoreError."""
@@ -150,7 +152,9 @@ class DiskLimiter:
         retry = Retry("keep the cache within disk_limit", Backoff(self._limits.check_interval))
         try:
             await self._wait(self._limits.first_check_delay)
+            repeats = 0
             while True:
+                before = self.last_copy_bytes
                 try:
                     await self.check()
                 except StoreError as error:
@@ -159,7 +163,10 @@ class DiskLimiter:
                 retry.succeeded()
                 is_stuck = self.is_stuck or self._store.low_space_message() is not None
                 is_stuck &= not self._has_bucket  # Uploads soon make more zips evictable.
-                await self._wait(self._limits.stuck_check_interval if is_stuck else self._limits.check_interval)
+                interval = self._limits.stuck_check_interval if is_stuck else self._limits.check_interval
+                # Each round has teammates read the last copies back, so it is not repeated soon in vain.
+                repeats = repeats + 1 if 0 < self.last_copy_bytes == before else 0
+                await self._wait(interval * min(1 + repeats, MAX_SLOWDOWN))
         finally:
             # After a restart, these would count as the user's own zips.
             self._drop_peer_only(list(self._peer_only_zips.values()))

@@ -6,24 +6,21 @@ that it chooses are confirmed. It chooses again until all of those are.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import structlog
 import trio
 
-from p2pmods.base.concurrency.request_context import fail_fast
 from p2pmods.base.concurrency.supervision import stop_if_cancelled
 from p2pmods.base.errors import StoreError
 from p2pmods.go.gomod.module import FileKey, FileKind
-from p2pmods.sources.upstream.blocked_versions import Availability
-from p2pmods.sources.upstream.errors import PolicyRefusal
 from p2pmods.store.deletion_rule import Backup, Candidate, Demand, Worth, choose_deletions
 from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 
-    from p2pmods.sources.upstream.goproxy_list import Upstream
     from p2pmods.store.deletion_rule import Interest, Shortage
     from p2pmods.store.store import Store
     from p2pmods.store.types import StoredFile, StoredZip
@@ -31,12 +28,10 @@ if TYPE_CHECKING:
     # Returns those of some files, each with its hash, that one kind of backup has now.
     Confirm = Callable[[Sequence[tuple[FileKey, str]]], Awaitable[Collection[tuple[FileKey, str]]]]
 
-MAX_PROBES: Final = 8  # concurrent requests; this many failures in a row also count as an outage
-CONNECT_TIMEOUT: Final = 3.5  # seconds for each step of connecting to the upstream
-PROBE_TIMEOUT: Final = 10.0  # seconds
 _REASONS: Final = {
     Backup.BUCKET: "the bucket has it",
     Backup.UPSTREAM: "the upstream serves it",
+    Backup.UPSTREAM_CONTENT: "the upstream serves the same content",
     Backup.TEAM: "teammates keep it",
     Backup.NONE: "no other copy is known, and no project needs it",
 }
@@ -46,7 +41,8 @@ log = structlog.get_logger()
 
 def evictable_zips(store: Store) -> list[StoredZip]:
     """Return the zips in the store, except published ones and hard links, which would free nothing. Blocks."""
-    store.traffic.flush()
+    with suppress(StoreError):  # The disk may be full. `Store.evict` spares a zip whose request is unsaved.
+        store.traffic.flush()
     page, after = store.zips_page(None)
     found = page
     while after is not None:
@@ -55,49 +51,6 @@ def evictable_zips(store: Store) -> list[StoredZip]:
         found += page
     linked = store.counts.find_linked_zips()
     return [entry for entry in found if entry.key not in linked]
-
-
-class UpstreamProbes:
-    """Confirms that the upstream serves zips, and gives up for good once it has seen an outage.
-
-    Only a corporate proxy is asked about a path that fails `is_public`.
-    """
-
-    def __init__(self, upstream: Callable[[], Upstream | None], is_public: Callable[[str], bool]) -> None:
-        self.has_failed = False  # whether any answer is unknown
-        self._upstream = upstream
-        self._is_public = is_public
-        self._failures = {True: 0, False: 0}  # in a row, for public and for private paths
-
-    async def confirm(self, files: Sequence[tuple[FileKey, str]]) -> set[tuple[FileKey, str]]:
-        served = set[tuple[FileKey, str]]()
-        remaining = iter(files)
-        upstream = self._upstream()
-
-        async def work() -> None:
-            for key, h1 in remaining:
-                result = Availability.UNKNOWN if upstream is None else await self._probe(upstream, key)
-                self.has_failed |= result is Availability.UNKNOWN
-                if result is Availability.SERVED:
-                    served.add((key, h1))
-
-        async with trio.open_nursery() as nursery:
-            for _ in range(MAX_PROBES):
-                nursery.start_soon(work)
-        return served
-
-    async def _probe(self, upstream: Upstream, key: FileKey) -> Availability:
-        await trio.lowlevel.checkpoint()  # Probes that have failed at the same time are counted first.
-        result, is_public = Availability.UNKNOWN, self._is_public(key.module.path)
-        if self._failures[is_public] >= MAX_PROBES:
-            return result
-        with fail_fast(CONNECT_TIMEOUT), trio.move_on_after(PROBE_TIMEOUT):
-            try:
-                result = await upstream.probe_zip(key, corporate_only=not is_public, reads_body=True)
-            except PolicyRefusal:
-                result = Availability.ABSENT
-        self._failures[is_public] = self._failures[is_public] + 1 if result is Availability.UNKNOWN else 0
-        return result
 
 
 class Eviction:
@@ -145,6 +98,7 @@ class Eviction:
         file.demand = interest.demand.get(name, Demand.NONE)
         file.is_queued = self._uploads.get((name, h1)) is False
         file.is_from_vcs = row.source.kind is SourceKind.VCS
+        file.is_public = row.proven and name not in self._store.vanished.names()
         self.files[file] = row
         file.backup = self._best_backup(file, Backup)
         return file
@@ -156,9 +110,12 @@ class Eviction:
             return Backup.NONE  # A needed go.mod is small, and stays.
         # Without a proof, a zip from elsewhere may differ from the one that the upstream has under its name.
         is_upstreams = row.proven or row.source.kind is SourceKind.UPSTREAM
+        is_upstreams &= name not in self._store.vanished.names()
+        needs_comparison = file.worth is Worth.NEEDED and not row.proven
         is_possible = {
             Backup.BUCKET: self._uploads.get((name, file.h1), False),
-            Backup.UPSTREAM: is_upstreams and name not in self._store.vanished.names(),
+            Backup.UPSTREAM: is_upstreams and not needs_comparison,
+            Backup.UPSTREAM_CONTENT: is_upstreams and needs_comparison,
             Backup.TEAM: file.worth is Worth.NEEDED,
         }
         return next((backup for backup in backups if backup in self._backups and is_possible[backup]), Backup.NONE)

@@ -34,21 +34,23 @@ def test_random_histories(max_unseen, monkeypatch):
             in_sight = [owner for owner in OWNERS if owner.member in present]
             seen = {owner: tuple(rng.sample(FILES, 2)) for owner in in_sight if rng.random() < 0.7}
             incomplete = {owner for owner in seen if rng.random() < 0.2}
-            hidden = hidden.union(in_sight).difference(seen)
+            hidden = hidden.union(owner for owner in in_sight if owner.project != PUBLISHED).difference(seen)
             for owner, needs in seen.items():
                 is_added = owner in incomplete or owner.project == PUBLISHED
-                last_seen[owner] = {*needs, *(last_seen.get(owner, ()) if is_added else ())}
+                last_seen[owner] = {*(need.name for need in needs), *(last_seen.get(owner, ()) if is_added else ())}
             sighting = sighting_of(seen, present, incomplete=incomplete)
             record = record.after(sighting, list)
             assert record.after(sighting, list) is record
             record = LastNeeds.from_json(json.loads(json.dumps(record.to_json())))
             expected = set().union(*last_seen.values())
-            assert record.needs >= expected
+            assert record.names >= expected
             if max_unseen == 1:  # Merged entries protect more than they must.
                 assert len(record.entries) <= len(seen) + 3
             else:
-                assert record.needs == expected
-                assert passed_on(record) <= set().union(*(last_seen[owner] for owner in last_seen.keys() - hidden))
+                assert record.names == expected
+                assert {need.name for need in passed_on(record)} == set().union(
+                    *(last_seen[owner] for owner in last_seen.keys() - hidden)
+                )
 
 
 def test_returning_member_takes_back_its_files_although_others_still_pass_them_on():

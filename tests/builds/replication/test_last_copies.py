@@ -18,6 +18,7 @@ from p2pmods.protocol.replication.messages import ConfirmKept
 from p2pmods.protocol.replication.needs import Need
 from simulations.virtual.git_repos import git
 from tests.builds.projects.samples import add_project, project_files, wait_summary, write_files
+from tests.builds.replication.releases import WITH_GIT, release
 from tests.builds.replication.replicas import (
     GADGET,
     announced,
@@ -130,6 +131,7 @@ async def test_resting_project_offers_only_its_private_files_and_regains_a_lost_
     await wait_until(lambda: offered(ann) == {LIB, WIDGET} and has_copy(ann, NEW_LIB))
     days.append(35)
     await wait_until(lambda: offered(ann) == {LIB})
+    assert (await ann.control("POST", "clean", {}))["freed"]["files"] == 0
     shutil.rmtree(shop)
     bob = await start(cluster, "bob", ann)
     await wait_until(lambda: has_copy(bob, LIB))
@@ -137,6 +139,20 @@ async def test_resting_project_offers_only_its_private_files_and_regains_a_lost_
     ann.node.store.quarantine(LIB_ZIP, "damaged")
     await wait_until(lambda: ann.node.store.pinned.files_for(LIB))
     assert (has_copy(bob, WIDGET), protected(bob)) == (False, {LIB, WIDGET})
+
+
+async def test_private_version_of_a_release_stays_protected_when_it_is_used_and_when_it_rests(world, cluster, days):
+    world.publish(), world.publish(LIB, recorded=False)
+    ann = await start(cluster, "ann", environ=WITH_GIT)
+    await (await command(ann, go_sum(world, LIB)))(LIB, "zip")
+    await wait_until(lambda: offered(ann) == {LIB})
+    shop = world.directory / release(world, LIB, WIDGET)
+    await ann.control("POST", "sessions", {"go_sum": go_sum(world, WIDGET), "project": str(shop)})
+    bob = await start(cluster, "bob", ann)
+    await wait_until(lambda: f"{LIB}.zip" in bob.node.commands.projects.last_copies.record().names)
+    await wait_until(lambda: offered(ann) == {LIB, WIDGET})
+    days.append(35)
+    await wait_until(lambda: offered(ann) == {LIB})
 
 
 async def test_full_nodes_do_not_rely_on_each_other_or_on_a_damaged_copy(world, cluster, monkeypatch):
@@ -203,6 +219,34 @@ async def test_damaged_lists_do_not_cost_a_lone_developer_a_last_copy(world, clu
     ann = await cluster.start("ann", replicate="own", disk_limit=DiskLimit(50_000, None))
     await wait_summary(ann, lambda summary: summary["replication"]["last_copy_bytes"])
     assert (has_copy(ann, WIDGET), has_copy(ann, GADGET)) == (True, False)
+
+
+async def test_private_version_stays_if_the_proxy_has_other_content_under_its_name(world, cluster):
+    other = ModuleVersion(f"{LIB.path}2", LIB.version)
+    world.publish(LIB, noise(100_000), recorded=False), world.publish(other, noise(200_000), recorded=False)
+    settings = {"replicate": "own", "no_proxy": "", "no_sumdb": "corp.example"}
+    ann = await cluster.start("ann", **settings)
+    await add_project(world, ann, LIB, other)
+    await wait_until(lambda: has_copy(ann, LIB) and has_copy(ann, other))
+    await cluster.stop(ann)
+    world.upstream.remove(LIB)
+    world.publish(LIB, noise(100), recorded=False)
+    evict_quickly(world)
+    ann = await cluster.start("ann", disk_limit=DiskLimit(50_000, None), **settings)
+    await wait_summary(ann, lambda summary: summary["replication"]["last_copy_bytes"])
+    assert (has_copy(ann, LIB), has_copy(ann, other)) == (True, False)
+
+
+async def test_eviction_names_no_formerly_private_path_to_another_proxy(world, cluster):
+    world.publish(LIB, noise(100_000), recorded=False)
+    ann = await cluster.start("ann", no_proxy="", no_sumdb="corp.example")
+    await ann.file(LIB, "zip")
+    await cluster.stop(ann)
+    evict_quickly(world)
+    before = world.request_count(".zip")
+    ann = await cluster.start("ann", disk_limit=DiskLimit(50_000, None), upstream=f"{world.upstream.url}/other")
+    await wait_until(lambda: not has_copy(ann, LIB))
+    assert world.request_count(".zip") == before
 
 
 async def test_unreadable_record_is_not_taken_for_an_empty_one(world, monkeypatch):

@@ -73,7 +73,7 @@ class LimitedStore:
             wait_idle=self.wait_idle,
             clock=lambda: self.now,
             interest=lambda: Interest(self.demand, self.needed, ()),
-            backups=lambda: {Backup.UPSTREAM: self.probe},
+            backups=lambda: {Backup.UPSTREAM: self.probe, Backup.UPSTREAM_CONTENT: self.probe},
             share=TEAM_WATER,
             limits=limits or MaintenanceLimits(),
         )
@@ -546,6 +546,17 @@ async def test_last_copy_that_becomes_needed_during_eviction_is_kept(limited, mo
     limited.limit_to_evict(3)
     await limited.disk_limiter.check()
     assert limited.zips == [1, 3, 4]
+
+
+async def test_zips_are_evicted_although_the_disk_is_too_full_for_the_counters(limited, monkeypatch):
+    def fail():
+        raise StoreError("the disk is full")
+
+    limited.store.traffic.flush()
+    monkeypatch.setattr(limited.store.traffic, "flush", fail)
+    limited.limit_to_evict(2)
+    await limited.disk_limiter.check()
+    assert limited.zips == [2, 3, 4]
 
 
 async def test_limit_holds_after_the_clock_was_set_back_a_year(limited):
