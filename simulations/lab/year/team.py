@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 _SETUP_FLAGS: Final = ("--private-via", "git", "--yes")
 _BUILD: Final = "go build ./..."
-_DISK_LIMITS: Final = ("1%", "2%", "7%")  # Of a small disk: 3, 6 and 21 zips. Only the last fits all protected ones.
+_DISK_LIMITS: Final = ("1%", "2%", "5%")  # Of a small disk: 3, 6 and 15 zips. A large module counts as 10.
 _JUMP_DAYS: Final = (45, 400, 4000)
 _DAMAGED_FILES: Final = 3
 
