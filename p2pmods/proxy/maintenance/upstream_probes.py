@@ -29,7 +29,7 @@ DOWNLOAD_TIMEOUT: Final = 300.0  # seconds
 class UpstreamProbes:
     """The requests for one round of deletions. They stop for good once they have shown an outage.
 
-    Only a corporate proxy is asked about a path that fails `is_public`.
+    Among several proxies, only the corporate ones are asked about a path that fails `is_public`.
     """
 
     def __init__(
@@ -84,9 +84,10 @@ class UpstreamProbes:
         result, is_public = Availability.UNKNOWN, self._is_public(key.module.path)
         if self._failures[is_public] >= MAX_PROBES or not self._may_send(upstream, key):
             return result
+        has_fallback = sum(step.url is not None for step in upstream.steps) > 1
         with fail_fast(CONNECT_TIMEOUT), trio.move_on_after(PROBE_TIMEOUT):
             try:
-                result = await upstream.probe_zip(key, corporate_only=not is_public, reads_body=True)
+                result = await upstream.probe_zip(key, corporate_only=has_fallback and not is_public, reads_body=True)
             except PolicyRefusal:
                 result = Availability.ABSENT
         self._failures[is_public] = self._failures[is_public] + 1 if result is Availability.UNKNOWN else 0
