@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 HOUR: Final = 3600
 DAY: Final = 24 * HOUR
 _TICK: Final = 5  # Seconds that are skipped at a time.
+# A node takes a skip of more than a second for a stall of its own, and does not count it against a silent peer.
+SHORT_TICK: Final = 0.75
 _IDLE_POLL_INTERVAL: Final = 0.004
 _IDLE_TIMEOUT: Final = 300.0
 
@@ -54,13 +56,13 @@ class Clocks:
         """Let the laptops sleep for these days, and skip one more hour, so that their hourly work is due."""
         self._skip(awake=HOUR, asleep=days * DAY)
 
-    def run(self, seconds: int) -> None:
+    def run(self, seconds: int, tick: float = _TICK) -> None:
         """Let the nodes work for this long."""
-        for _ in range(0, seconds, _TICK):
-            self._skip(awake=_TICK)
+        for _ in range(round(seconds / tick)):
+            self._skip(awake=tick)
         self._wait_idle()
 
-    def _skip(self, *, awake: int, asleep: int = 0) -> None:
+    def _skip(self, *, awake: float, asleep: int = 0) -> None:
         self._wait_idle()
         for offsets in self._offsets.values():
             offsets[DATE] += awake + asleep

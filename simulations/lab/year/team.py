@@ -15,6 +15,7 @@ from simulations.lab.team_administration import find_recovery_code
 from simulations.lab.team_setup import find_invite
 from simulations.lab.workstation import TEAM
 from simulations.lab.year import disks
+from simulations.lab.year.clocks import SHORT_TICK
 from simulations.lab.year.history import NEWCOMER, Kind
 from simulations.lab.year.oracle import Member, Origin, files_of
 from simulations.lab.year.origins import Origins, write_sources
@@ -33,6 +34,7 @@ _SETUP_FLAGS: Final = ("--private-via", "git", "--yes")
 _BUILD: Final = "go build ./..."
 _DISK_LIMITS: Final = ("1%", "2%", "5%")  # Of a small disk: 3, 6 and 15 zips. A large module counts as 10.
 _JUMP_DAYS: Final = (45, 400, 4000)
+_FAILURE_DETECTION_TIME: Final = 150  # Seconds in which the others notice that a laptop has gone without a word.
 _DAMAGED_FILES: Final = 3
 
 
@@ -208,6 +210,7 @@ class Team:
         laptop.host.run("ip", "link", "set", "eth0", "down")
         laptop.p2pmods("stop")
         del self._oracle.members[laptop.name]
+        self._clocks.run(_FAILURE_DETECTION_TIME, SHORT_TICK)
 
     def _remove(self, laptop: Workstation) -> None:
         administrator = self._administrator()
