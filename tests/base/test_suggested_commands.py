@@ -27,6 +27,7 @@ EXEMPT_FILES = {
 }
 PROSE = (
     "p2pmods swarm join",  # typed on other machines
+    "--trust-private` on a machine that stays",  # likewise
     "p2pmods join ",  # likewise
     "which `p2pmods swarm invite ",  # likewise
     "which `p2pmods team invite` prints",  # likewise

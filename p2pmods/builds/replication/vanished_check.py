@@ -83,6 +83,7 @@ class _Plan:
     upcoming: dict[str, _Wait] = field(default_factory=dict)  # those that are due within an hour
     controls: tuple[str, ...] = ()  # all of them; those that the upstream is most likely to serve come first
     claimed: frozenset[str] = frozenset()  # those that have vanished according to a teammate
+    cost: float = 0.0  # the processor time that it took, in seconds
 
 
 @dataclass(eq=False, kw_only=True)
@@ -115,8 +116,11 @@ class VanishedCheck:
         """Probe the zips as they become due, until canceled."""
         while True:
             await trio.sleep_until(next_tick(self.limits.schedule_poll_interval))
+            before = self._plan
             with suppress(StoreError):  # The disk check reports it.
                 await self.check_due()
+            if self._plan is not before:
+                await trio.sleep(PAUSE_FACTOR * self._plan.cost)
 
     async def check_due(self) -> None:
         """Probe the zips that are due now. Raises StoreError."""
@@ -150,6 +154,7 @@ class VanishedCheck:
 
     def _make_plan(self) -> _Plan:
         """Return the plan for the next hour. Blocks."""
+        started = time.thread_time()
         needed = {need.name for need in self.last_copies.needed() if need.is_zip}
         unneeded = self.store.vanished.names() - needed
         self.store.vanished.discard([name for name in unneeded if not self.store.rows_for(Need(name).key)])
@@ -169,7 +174,7 @@ class VanishedCheck:
             if (wait.is_over(now) or wait.is_over(now + HOUR)) and self._may_send(need.key, lists):
                 upcoming[need.name] = wait
         controls = sorted(watched, key=lambda name: (watched[name].missing_since is not None, -watched[name].at))
-        return _Plan(upcoming, tuple(controls), claimed)
+        return _Plan(upcoming, tuple(controls), claimed, time.thread_time() - started)
 
     def _next_probe(self, name: str, check: ZipCheck, *, is_claimed: bool) -> _Wait:
         """Return the wait before the next probe of a zip."""
