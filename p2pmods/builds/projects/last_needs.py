@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     FindKept = Callable[[Collection[Need]], Iterable[Need]]
 
-MAX_UNSEEN: Final = 500  # entries that are out of sight; older ones are merged, and then stay for good
+MAX_RETIRED: Final = 500  # entries that are out of sight; older ones are merged, and then stay for good
 MAX_FORMER: Final = 50_000  # zips that are remembered as needed earlier
 # These are the values of `Owner.project` that name no project.
 PUBLISHED: Final = "published"  # the versions that the member has published
@@ -90,7 +90,7 @@ class LastNeeds:
         """Return the record after a sighting. `find_kept` returns those of some files that this machine has."""
         entries = dict(self.entries)
         dropped = _replace_seen(entries, sighting, find_kept)
-        _retire_unseen(entries, sighting, find_kept)
+        _retire_missing(entries, sighting, find_kept)
         _inherit(entries, sighting, find_kept)
         _merge_oldest(entries)
         entries = {owner: entry for owner, entry in entries.items() if entry.needs}
@@ -140,7 +140,7 @@ def _replace_seen(entries: dict[Owner, Entry], sighting: Sighting, find_kept: Fi
     return dropped
 
 
-def _retire_unseen(entries: dict[Owner, Entry], sighting: Sighting, find_kept: FindKept) -> None:
+def _retire_missing(entries: dict[Owner, Entry], sighting: Sighting, find_kept: FindKept) -> None:
     for owner, (needs, state) in entries.items():
         if owner.team not in sighting.teams or owner in sighting.needs or state is State.WITHDRAWN:
             continue
@@ -168,9 +168,9 @@ def _inherit(entries: dict[Owner, Entry], sighting: Sighting, find_kept: FindKep
 
 
 def _merge_oldest(entries: dict[Owner, Entry]) -> None:
-    unseen = [owner for owner, entry in entries.items() if entry.state is not State.SEEN and entry.needs]
-    separate = [owner for owner in unseen if owner.member != ANY_MEMBER]
-    for owner in separate[:-MAX_UNSEEN]:
+    retired = [owner for owner, entry in entries.items() if entry.state is not State.SEEN and entry.needs]
+    separate = [owner for owner in retired if owner.member != ANY_MEMBER]
+    for owner in separate[:-MAX_RETIRED]:
         needs, state = entries.pop(owner)
         _add(entries, Owner(owner.team, ANY_MEMBER, f"{MERGED} {state}"), needs, state)
 

@@ -48,6 +48,7 @@ HOUR: Final = 3600
 DAY: Final = 24 * HOUR
 CHECK_INTERVAL: Final = 14 * DAY
 RECHECK_FACTOR: Final = 24  # A zip that has been missing for an hour is probed again after a day.
+PAUSE_FACTOR: Final = 50  # how many times its processor time a plan delays the next one
 MAX_FAILURES: Final = 3  # consecutive probes without a result, after which all zips wait
 ZIP_BACKOFF: Final = Backoff(30.0, DAY)
 UPSTREAM_BACKOFF: Final = Backoff(30.0, HOUR)

@@ -164,7 +164,7 @@ class DiskLimiter:
                 is_stuck = self.is_stuck or self._store.low_space_message() is not None
                 is_stuck &= not self._has_bucket  # Uploads soon make more zips evictable.
                 interval = self._limits.stuck_check_interval if is_stuck else self._limits.check_interval
-                # Each round has teammates read the last copies back, so it is not repeated soon in vain.
+                # Each round has teammates read the last copies back, so it is repeated less and less often.
                 repeats = repeats + 1 if 0 < self.last_copy_bytes == before else 0
                 await self._wait(interval * min(1 + repeats, MAX_SLOWDOWN))
         finally:

@@ -24,9 +24,9 @@ def passed_on(record):
     return {need for entry in record.entries.values() if entry.state is not State.WITHDRAWN for need in entry.needs}
 
 
-@pytest.mark.parametrize("max_unseen", [500, 1])
-def test_random_histories(max_unseen, monkeypatch):
-    monkeypatch.setattr(last_needs, "MAX_UNSEEN", max_unseen)
+@pytest.mark.parametrize("max_retired", [500, 1])
+def test_random_histories(max_retired, monkeypatch):
+    monkeypatch.setattr(last_needs, "MAX_RETIRED", max_retired)
     for seed in range(30):
         rng, record, last_seen, hidden = random.Random(seed), LastNeeds(), {}, set()
         for _ in range(20):
@@ -44,7 +44,7 @@ def test_random_histories(max_unseen, monkeypatch):
             record = LastNeeds.from_json(json.loads(json.dumps(record.to_json())))
             expected = set().union(*last_seen.values())
             assert record.names >= expected
-            if max_unseen == 1:  # Merged entries protect more than they must.
+            if max_retired == 1:  # Merged entries protect more than they must.
                 assert len(record.entries) <= len(seen) + 3
             else:
                 assert record.names == expected
