@@ -197,7 +197,7 @@ def _build_peers(
         clock=time.time,
         monotonic=time.monotonic,
     )
-    unsigned = UnsignedVersions(context.store, core.signers, core.alarms, context.background)
+    unsigned = UnsignedVersions(context.store, core.signers, core.alarms)
     private_modules = PrivateModuleFetcher(ingest.ingester, ingest.manifests, unsigned, fetcher.meshes, limits=limits)
     delay_account = DelayAccount(context.background, context.limits.head_start)
     return Peers(

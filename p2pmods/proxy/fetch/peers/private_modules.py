@@ -170,7 +170,7 @@ class PrivateModuleFetcher:
             return found
         found = await receive_by_hash(self._ingester, mesh, key, h1, accept, is_last_resort=is_last_resort)
         if found is not None:
-            self._unsigned.start_recording_sender(mesh, key, h1, found.provider)
+            await self._unsigned.record_sender(mesh, key, h1, found.provider)
         return found
 
     async def _fetch(
@@ -202,7 +202,7 @@ class PrivateModuleFetcher:
         if found is not None and signed is not None:
             await self._manifests.record_from_teammate(key, signed.h1)
         elif found is not None:
-            self._unsigned.start_recording_sender(mesh, key, wanted, found.provider)
+            await self._unsigned.record_sender(mesh, key, wanted, found.provider)
         return found
 
     def record_origin_download(self, key: FileKey) -> None:

@@ -36,7 +36,6 @@ from p2pmods.proxy.ingest.private_module_verifier import TEAMMATES_SOURCE, USE_G
 from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
-    from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.sharing_policy import SharingPolicy
@@ -53,8 +52,7 @@ INFO_TIMEOUT: Final = 2.0  # seconds for an `.info`; a member may have to hash a
 class UnsignedVersions:
     """Collects what this machine and its teammates have of an unsigned version."""
 
-    def __init__(self, store: Store, signers: Signers, alarms: Alarms, tasks: Tasks) -> None:
-        self._tasks = tasks
+    def __init__(self, store: Store, signers: Signers, alarms: Alarms) -> None:
         self._store = store
         self._signers = signers
         self._alarms = alarms
@@ -111,10 +109,6 @@ class UnsignedVersions:
 
     async def record_sender(self, mesh: Mesh, key: FileKey, h1: str, sender: str) -> None:
         await record_witnesses(self._store, mesh, key, h1, sender)
-
-    def start_recording_sender(self, mesh: Mesh, key: FileKey, h1: str, sender: str) -> None:
-        """Run `record_sender` in the background, because a client is waiting for the file."""
-        self._tasks.start_soon(self.record_sender, mesh, key, h1, sender)
 
     async def find_witness(self, mesh: Mesh, key: FileKey, h1: str) -> None:
         """Ask the members that list an unsigned copy's content for a statement, unless it has one that counts."""
