@@ -491,7 +491,7 @@ class PinnedFiles:
         return file.source.id == str(self._root)
 
     def _unknown_source(self) -> Source:
-        """Return a source that vouches for nothing, unlike a teammate or the origin."""
+        """Return a source that grants no trust, unlike a teammate or the origin."""
         return Source(SourceKind.IMPORT, str(self._root), self._core.clock())
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import re
 from collections import Counter
+from types import CoroutineType
 from unittest.mock import AsyncMock
 
 import pytest
@@ -30,7 +31,7 @@ pytestmark = pytest.mark.usefixtures("no_contact_wait", "wait_for_slow_members")
 
 ROUNDS = 4
 MISSING = ModuleVersion("example.com/missing", "v1.0.0")
-RUNTIME_TYPES = {"Task", "coroutine", "frame", "traceback", "SSLObject", "socket"}
+RUNTIME_TYPES = {"Task", "frame", "traceback", "SSLObject", "socket"}
 
 
 def count_objects() -> Counter[str]:
@@ -43,6 +44,8 @@ def count_objects() -> Counter[str]:
         package = str(cls.__module__).split(".")
         if (package[0] == "p2pmods" and "testing" not in package) or cls.__name__ in RUNTIME_TYPES:
             counts[cls.__qualname__] += count
+    # One task that happens to be busy has many coroutines, so they are counted by function.
+    counts.update(item.__qualname__ for item in gc.get_objects() if type(item) is CoroutineType)
     return counts
 
 

@@ -131,5 +131,5 @@ def test_a_projects_setting_covers_the_branches_of_its_own_repository_only(tmp_p
     environ = {"GOENV": "off", "PATH": "", "P2PMODS_DATA": str(tmp_path)}
     privacy = Privacy(load_config({}, environ, lambda: None), GoSettings(environ))
     projects = [known("/hr", PAYROLL, "off"), known("/hr", LEDGER, ""), known("/shop", WIDGET, "")]
-    extras = Extras(projects=Mock(all=lambda: projects), used_files=Mock(), privacy=privacy)
+    extras = Extras(projects=Mock(all=lambda: projects, known=lambda: projects), used_files=Mock(), privacy=privacy)
     assert [need.path for need in extras.of_repositories()] == [WIDGET.path]

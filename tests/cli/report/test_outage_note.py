@@ -17,6 +17,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.posix("ends the node by a signal")]
 
 
 @on_linux
+@pytest.mark.long
 async def test_get_reports_an_outage_early_and_fails_after_the_first_timeout(home: Path) -> None:
     sandbox = Sandbox(home)
     with unresponsive_listener() as dead, trio.fail_after(60):

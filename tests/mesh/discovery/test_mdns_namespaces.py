@@ -140,6 +140,7 @@ def test_machine_connected_later_is_found(lan: Lan) -> None:
 
 
 @pytest.mark.parametrize("is_plugged_in_later", [False, True])
+@pytest.mark.long
 def test_mac_with_an_ipv6_only_adapter_finds_peers_on_both_networks(lan: Lan, is_plugged_in_later: bool) -> None:
     if not is_plugged_in_later:
         lan.plug_in("bob", "fd77::2/64", cable="eth1")

@@ -43,6 +43,7 @@ MAX_COSTS = {
 
 
 @pytest.mark.parametrize("name", MAX_COSTS)
+@pytest.mark.long
 def test_cost_of_a_slow_uplink_or_peer_is_bounded(name: str) -> None:
     copies, seconds = play(SCENARIOS[name], seed=0)
     assert copies <= MAX_COSTS[name][0] + 1e-6

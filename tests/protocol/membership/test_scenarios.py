@@ -130,6 +130,7 @@ def test_five_percent_loss_kills_no_node(seed: int, *, links: bool) -> None:
 
 
 @BOTH_TRUST_MODES
+@pytest.mark.long
 def test_thirty_percent_loss_kills_no_live_node(*, distrust_accusations: bool) -> None:
     cluster = converged_cluster(TWELVE, loss=0.3, distrust_accusations=distrust_accusations)
     cluster.run(60)
@@ -315,6 +316,7 @@ def test_equal_tables_are_not_compared() -> None:
 
 
 @pytest.mark.parametrize("count", [12, 30])
+@pytest.mark.long
 def test_an_idle_member_costs_less_than_half_a_kilobyte_a_second(count: int) -> None:
     cluster = converged_cluster([f"n{i}" for i in range(count)])
     cluster.run(80)

@@ -366,6 +366,7 @@ async def prove_all(log: ForkableLog, data: Path, heads: list[int], *, expect_un
 
 
 @pytest.mark.slow
+@pytest.mark.long
 async def test_older_heads_that_end_in_the_same_tile_share_one_request(data: Path) -> None:
     log = shared_log(65_400).fork()
     requests = await prove_all(log, data, [65_000 - 3 * number for number in range(512)], expect_unchecked=False)
