@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import time
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -16,6 +17,7 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node import build_ingest, build_replication
 from p2pmods.protocol.replication.messages import ConfirmKept
 from p2pmods.protocol.replication.needs import Need
+from p2pmods.proxy.maintenance.upstream_probes import UpstreamProbes
 from simulations.virtual.git_repos import git
 from tests.builds.projects.samples import add_project, project_files, wait_summary, write_files
 from tests.builds.replication.releases import WITH_GIT, release
@@ -241,12 +243,12 @@ async def test_eviction_names_no_formerly_private_path_to_another_proxy(world, c
     world.publish(LIB, noise(100_000), recorded=False)
     ann = await cluster.start("ann", no_proxy="", no_sumdb="corp.example")
     await ann.file(LIB, "zip")
-    await cluster.stop(ann)
-    evict_quickly(world)
-    before = world.request_count(".zip")
-    ann = await cluster.start("ann", disk_limit=DiskLimit(50_000, None), upstream=f"{world.upstream.url}/other")
-    await wait_until(lambda: not has_copy(ann, LIB))
-    assert world.request_count(".zip") == before
+    await wait_until(lambda: has_copy(ann, LIB))
+    for steps, requests in ((ann.node.upstream.steps, 1), ([Mock(redacted="https://other.example")], 0)):
+        upstream = Mock(steps=steps, probe_zip=AsyncMock())
+        probes = UpstreamProbes(ann.node.store, Mock(return_value=upstream), is_public=lambda _path: True)
+        await probes.confirm([(LIB_ZIP, "")])
+        assert upstream.probe_zip.await_count == requests
 
 
 async def test_unreadable_record_is_not_taken_for_an_empty_one(world, monkeypatch):
