@@ -11,6 +11,7 @@ from collections import defaultdict
 from functools import cache
 from typing import TYPE_CHECKING
 
+from p2pmods.builds.replication.team_needs import team_key
 from p2pmods.config.team_patterns import NO_PATTERNS, join_patterns, subtract_patterns
 
 if TYPE_CHECKING:
@@ -23,8 +24,7 @@ class Audience:
     """The decisions for one plan. Creating it blocks."""
 
     def __init__(self, projects: Projects, shared: SharedPaths) -> None:
-        # A later team may have the name of a former one.
-        self._keys = {team.name: f"{team.name}:{team.team_id.hex()}" for team in shared.swarms}
+        self._keys = {team.name: team_key(team.name, team.team_id) for team in shared.swarms}
         current = {
             self._keys[team.name]: join_patterns(team.all_patterns, *shared.policies.get(team.team_id, ()))
             for team in shared.swarms

@@ -193,7 +193,7 @@ class Copier:
             await self._copy_from(mesh, copy, max(zip_sizes, default=0) * SIZE_TOLERANCE)
 
     async def _copy_private(self, mesh: Mesh, need: Need) -> None:
-        """Store a private file under its hash, where it is evicted before those that local builds have used."""
+        """Store a private file under its hash, marked as not yet used by a local build."""
         key, pinned, max_size = need.key, self._store.pinned, need.size * SIZE_TOLERANCE
         if pinned.has(key, need.h1) or self._store.marks(key) or not mesh.policy.is_team_module(key.module.path):
             return

@@ -180,7 +180,7 @@ class PolicyClient:
         return tree_head.startswith(_TREE_HEAD_START)
 
     async def _read(self, base: str, path: str, kind: ResourceKind) -> bytes:
-        """Return a small file, or nothing if the proxy lacks it. Raises UpstreamFailed."""
+        """Return a metadata file, or nothing if the proxy lacks it. Raises UpstreamFailed."""
         sink = BytesSink()
         with suppress(NotFound):
             await self._client.fetch(base, path, kind, sink, has_fallback=True)

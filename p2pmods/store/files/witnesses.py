@@ -1,6 +1,6 @@
 """Record which private files came from teammates, and who their witnesses are.
 
-`protocol/transfer/witness_messages.py` explains witnesses. DATA/witnesses has one small file for each version, so the
+`protocol/transfer/witness_messages.py` explains witnesses. DATA/witnesses has one file for each version, so the
 records do not depend on the index. A copy whose record is missing or damaged has no witness.
 """
 
