@@ -24,12 +24,11 @@ from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.base.util.listeners import Listeners
 from p2pmods.builds.projects.exclusions import Exclusion, Exclusions
 from p2pmods.builds.projects.location import UNKNOWN, Location, locate, real_path, working_trees
-from p2pmods.builds.projects.required_files import listed_files
+from p2pmods.builds.projects.needs import Needs
 from p2pmods.config.private_lists import PrivateLists, decode_lists, encode_lists, without_goproxy
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gomod.go_line import GoLine
-from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
 from p2pmods.go.gomod.patterns import Patterns
@@ -48,7 +47,6 @@ if TYPE_CHECKING:
 
     from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.go.gocmd.arguments import GoCommand
-    from p2pmods.go.gomod.h1 import GoSum
     from p2pmods.go.gomod.module import ModuleVersion
 
 FILE_NAME: Final = "projects.json"
@@ -62,27 +60,6 @@ _EXTRACTED_MODULE: Final = re.compile(r".+@v[0-9].*")
 _NEED_LISTS: Final = ("listed", "build", "fetched")
 
 log = structlog.get_logger()
-
-
-class Needs(NamedTuple):
-    """The files that are `listed` in a project's go.sum, and those of them that a `build` reads."""
-
-    listed: tuple[Need, ...] = ()
-    build: tuple[Need, ...] = ()
-
-    @classmethod
-    def of(cls, sums: GoSum, selected: Iterable[ModuleVersion] = (), toolchain: FileKey | None = None) -> Needs:
-        """Return the needs of a project that builds with the versions `selected`. Raises UserError for too many."""
-        if len(sums.hashes) >= MAX_NEEDS:
-            raise UserError(f"the project is too large: its go.sum has more than {MAX_NEEDS - 1:,} lines")
-        listed = {key: Need(str(key), sums.h1(key) or "") for key in listed_files(sums)}
-        listed = {key: need for key, need in listed.items() if h1_digest(need.h1) and len(need.name) < MAX_NAME}
-        used = dict.fromkeys(FileKey(module, kind) for module in selected for kind in (FileKind.MOD, FileKind.ZIP))
-        extra = () if toolchain is None or len(str(toolchain)) >= MAX_NAME else (Need(str(toolchain)),)
-        return cls((*listed.values(), *extra), (*(listed[key] for key in used if key in listed), *extra))
-
-    def union(self, other: Needs) -> Needs:
-        return Needs(tuple(dict.fromkeys(self.listed + other.listed)), tuple(dict.fromkeys(self.build + other.build)))
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,16 +17,11 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.base.concurrency.supervision import stop_if_cancelled
-from p2pmods.base.errors import MalformedData, UserError
+from p2pmods.base.errors import UserError
 from p2pmods.builds.projects.commits import CommitReader
-from p2pmods.builds.projects.location import module_paths
+from p2pmods.builds.projects.committed_needs import MAX_REST, RestCollector, needs_in
 from p2pmods.builds.projects.refs import next_to_merge, worth_keeping
-from p2pmods.builds.projects.registry import Committed, Needs
-from p2pmods.builds.projects.required_files import toolchain_for
-from p2pmods.go.gocmd.project import load_go_sum, without_replaced
-from p2pmods.go.gocmd.toolchain_selection import deciding_line
-from p2pmods.go.gomod.modfile import parse_go_mod
+from p2pmods.builds.projects.registry import Committed
 from p2pmods.protocol.replication.needs import MAX_NEEDS
 
 if TYPE_CHECKING:
@@ -35,6 +30,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.commits import TrackedModule
     from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.builds.projects.location import Location
+    from p2pmods.builds.projects.needs import Needs
     from p2pmods.builds.projects.refs import Ref
     from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.builds.projects.repository import Repository
@@ -43,7 +39,6 @@ if TYPE_CHECKING:
     from p2pmods.protocol.replication.needs import Need
 
 MAX_MODULES: Final = 2000  # distinct states of go.mod and go.sum that are read from one repository
-MAX_REST: Final = 10_000  # files
 _BATCH_SIZE: Final = 16  # modules that one `git` command reads
 
 
@@ -161,7 +156,7 @@ class RepositoryNeeds:
         modules = [module for module in modules if present.issuperset(module.blobs)]
         inputs = hash((*modules, project.settings))
         if inputs != cache.inputs:
-            collector = _Collector(checkout)
+            collector = RestCollector(checkout)
             for start in range(0, len(modules), _BATCH_SIZE):
                 await collector.read(reader, modules[start : start + _BATCH_SIZE])
             cache.rest = await trio.to_thread.run_sync(self._projects.share, collector.needs())
@@ -193,68 +188,7 @@ async def _read_fetched(
             files = await reader.go_files(commit, modules, root)
             if checkout.is_vendored:
                 files = {name: data for name, data in files.items() if not name.endswith(".sum")}
-            fetched[commit] = await trio.to_thread.run_sync(_needs_in, files, checkout)
+            fetched[commit] = await trio.to_thread.run_sync(needs_in, files, checkout)
         except UserError as error:
             problems.append(error)
     return fetched
-
-
-class _Collector:
-    """Collects the needs of many modules. They have most lines of go.sum in common, so each line is parsed once."""
-
-    def __init__(self, checkout: Checkout) -> None:
-        self.paths: set[str] = set()  # of the modules themselves
-        self._checkout = checkout
-        self._lines: set[bytes] = set()
-        self._needs: dict[Need, bool] = {}  # whether a build reads each
-
-    def needs(self) -> tuple[Need, ...]:
-        """Return the needs. Zips that go.sum lists only for the tests of dependencies come last."""
-        return tuple(sorted(self._needs, key=lambda need: need.is_zip and not self._needs[need]))[:MAX_REST]
-
-    async def read(self, reader: CommitReader, modules: Sequence[TrackedModule]) -> None:
-        """Add the needs of `modules`. One that is too large or malformed does not affect the others."""
-        if len(self._needs) >= MAX_REST:
-            return
-        try:
-            blobs = await reader.objects([blob for module in modules for blob in module.blobs])
-        except UserError:
-            if len(modules) == 1:
-                return
-            for module in modules:
-                await self.read(reader, [module])
-        else:
-            await trio.to_thread.run_sync(self._add, modules, blobs)
-
-    def _add(self, modules: Sequence[TrackedModule], blobs: Mapping[str, bytes]) -> None:
-        for module in modules:
-            stop_if_cancelled()
-            lines = [line for line in blobs.get(module.sum_blob, b"").split(b"\n") if line not in self._lines]
-            files = {"go.mod": blobs.get(module.mod_blob, b""), "go.sum": b"\n".join(lines)}
-            self.paths |= module_paths(files["go.mod"])
-            with suppress(UserError):
-                (listed, build), _ = _needs_in(files, self._checkout)
-                self._needs |= {need: False for need in listed if need not in self._needs}
-                self._needs |= dict.fromkeys(build, True)
-                self._lines.update(map(_go_sum_line, listed))
-
-
-def _go_sum_line(need: Need) -> bytes:
-    module = need.key.module
-    return f"{module.path} {module.version}{'' if need.is_zip else '/go.mod'} {need.h1}".encode()
-
-
-def _needs_in(files: Mapping[str, bytes], checkout: Checkout) -> tuple[Needs, set[GoLine]]:
-    """Return the needs and deciding lines of committed go.mod, go.work and go.sum files. Blocks. Raises UserError."""
-    try:
-        parsed = {name: parse_go_mod(data, is_main=True) for name, data in files.items() if not name.endswith(".sum")}
-    except MalformedData as error:
-        raise UserError(str(error)) from error
-    mods = [mod for name, mod in parsed.items() if name.endswith("go.mod")]
-    work = next((mod for name, mod in parsed.items() if name.endswith("go.work")), None)
-    lines = b"\n".join(data for name, data in files.items() if name.endswith(".sum"))
-    sums = without_replaced(load_go_sum(lines, "go.sum"), parsed.values())
-    _, toolchain = toolchain_for(work, mods, checkout.environ, checkout.local_go())
-    needs = Needs.of(sums, [module for mod in mods for module in mod.required], toolchain)
-    builds = [[mod] for mod in mods] if work is None else [mods]  # Teammates lack a go.work that is not committed.
-    return needs, {line for build in builds if (line := deciding_line(work, build))}

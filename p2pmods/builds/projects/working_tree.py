@@ -8,21 +8,17 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import MalformedData, UserError, describe_error
-from p2pmods.builds.projects.registry import Needs
+from p2pmods.builds.projects.needs import Needs, needs_of
 from p2pmods.builds.projects.required_files import check_consistency, toolchain_for
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gocmd.project import GoFiles, load_go_mod, used_directories
 from p2pmods.go.gocmd.toolchain_selection import deciding_line
-from p2pmods.go.gomod.h1 import GoSum
-from p2pmods.go.gomod.semver import sort_key
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from p2pmods.go.gocmd.project import Project
     from p2pmods.go.gocmd.toolchain_selection import LocalGo
     from p2pmods.go.gomod.go_line import GoLine
-    from p2pmods.go.gomod.module import FileKey
 
 _PROJECT_FILES: Final = ("go.mod", "go.sum", "go.work", "vendor", "vendor/modules.txt")
 
@@ -105,18 +101,3 @@ def _watch(tree: WorkingTree, directory: Path, mode: BuildMode) -> None:
             if any("\0" in str(module) for module in modules):
                 raise UserError(f"{work} uses an invalid path")
             tree.watched += [module / name for module in modules for name in ("go.mod", "go.sum")]
-
-
-def needs_of(project: Project, toolchain: FileKey | None = None) -> Needs:
-    """Return the needs of a project as one command reads it. Raises UserError if there are too many."""
-    files = project.files
-    if files.is_vendored:
-        return Needs.of(GoSum({}), toolchain=toolchain)
-    if files.work is None and files.mod_flag != "mod":
-        return Needs.of(project.sums, project.selected, toolchain)
-    # Such a build may load the whole module graph, which may select a higher version than any go.mod requires.
-    required = {module.path for module in project.selected}
-    zips = [module for module, has_zip in project.sums.modules if has_zip and module.path in required]
-    highest = {module.path: module for module in sorted(zips, key=lambda module: sort_key(module.version))}
-    listed, build = Needs.of(project.sums, [*project.selected, *highest.values()], toolchain)
-    return Needs(listed, tuple(dict.fromkeys([*build, *(need for need in listed if not need.is_zip)])))

@@ -32,9 +32,9 @@ from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.exit_status import ExitWatch
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.builds.projects.location import locate
+from p2pmods.builds.projects.needs import Needs, needs_of
 from p2pmods.builds.projects.project_read_threads import ProjectReader
-from p2pmods.builds.projects.registry import BuildSettings, Needs
-from p2pmods.builds.projects.working_tree import needs_of
+from p2pmods.builds.projects.registry import BuildSettings
 from p2pmods.builds.sessions.client_process import (
     GoProcesses,
     Obstacle,

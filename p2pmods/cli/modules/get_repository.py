@@ -17,11 +17,12 @@ import trio
 
 from p2pmods.base.errors import UserError, describe_error, printable
 from p2pmods.builds.projects.commits import CommitReader
+from p2pmods.builds.projects.committed_needs import MAX_REST
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.projects.location import locate
 from p2pmods.builds.projects.refs import MAX_BRANCH_AGE, MAX_BRANCHES, MAX_TAGS, next_to_merge, worth_keeping
 from p2pmods.builds.projects.repository import Repository
-from p2pmods.builds.projects.repository_needs import MAX_MODULES, MAX_REST
+from p2pmods.builds.projects.repository_needs import MAX_MODULES
 from p2pmods.builds.projects.required_files import no_project_error
 from p2pmods.builds.projects.source_trees import CommitCopy, find_modules
 from p2pmods.cli.modules.get_plan import plan_module, workspace_of

@@ -13,7 +13,8 @@ import trio
 
 from p2pmods.base.errors import UserError, printable
 from p2pmods.builds.buildcache.report import build_cache_status, who_compiled
-from p2pmods.builds.projects.registry import BuildSettings, Needs
+from p2pmods.builds.projects.needs import Needs
+from p2pmods.builds.projects.registry import BuildSettings
 from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.config.machine_labels import MAX_NAME_LENGTH
 from p2pmods.config.policy.marks import MarkState

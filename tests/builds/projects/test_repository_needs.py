@@ -9,8 +9,9 @@ import subprocess
 import pytest
 
 from p2pmods.builds.projects import refs, repository_needs
+from p2pmods.builds.projects.needs import Needs
 from p2pmods.builds.projects.refs import Ref, worth_keeping
-from p2pmods.builds.projects.registry import BuildSettings, Needs
+from p2pmods.builds.projects.registry import BuildSettings
 from simulations.virtual.git_repos import git
 from tests.builds.projects.desk import contents, module
 from tests.builds.projects.samples import write_files

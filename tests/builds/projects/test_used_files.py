@@ -11,7 +11,8 @@ import trio
 from p2pmods.builds.projects import used_files
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.projects.location import locate
-from p2pmods.builds.projects.registry import BuildSettings, Needs, Projects
+from p2pmods.builds.projects.needs import Needs
+from p2pmods.builds.projects.registry import BuildSettings, Projects
 from p2pmods.builds.projects.used_files import UsedFiles
 from p2pmods.builds.sessions.session import Session
 from p2pmods.config.private_lists import PrivateLists

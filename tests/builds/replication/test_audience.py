@@ -20,9 +20,9 @@ from p2pmods.builds.projects import follower
 from p2pmods.builds.projects.inventory import KeptFile
 from p2pmods.builds.projects.last_needs import LastNeeds
 from p2pmods.builds.projects.location import locate, module_paths
-from p2pmods.builds.projects.registry import BuildSettings, Needs, Projects
+from p2pmods.builds.projects.needs import Needs, needs_of
+from p2pmods.builds.projects.registry import BuildSettings, Projects
 from p2pmods.builds.projects.used_files import UsedFiles
-from p2pmods.builds.projects.working_tree import needs_of
 from p2pmods.builds.replication.extras import Extras
 from p2pmods.builds.replication.plan import Planner, Role, TeamView
 from p2pmods.builds.sessions.session import Session

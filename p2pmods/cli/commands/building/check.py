@@ -24,6 +24,7 @@ from p2pmods.base.problems import Code
 from p2pmods.base.suggested_commands import quoted, suggest
 from p2pmods.base.system.state_files import BrokenFile
 from p2pmods.builds.projects.limits import ProjectLimits
+from p2pmods.builds.projects.needs import needs_of
 from p2pmods.builds.projects.registry import Projects
 from p2pmods.builds.projects.required_files import (
     RequiredFiles,
@@ -32,7 +33,6 @@ from p2pmods.builds.projects.required_files import (
     no_project_error,
     required_toolchain,
 )
-from p2pmods.builds.projects.working_tree import needs_of
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.client.node_or_disk import connect_to_node

@@ -1,0 +1,98 @@
+"""Works out the needs of committed go.mod, go.work and go.sum files."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, Protocol
+
+import trio
+
+from p2pmods.base.concurrency.supervision import stop_if_cancelled
+from p2pmods.base.errors import MalformedData, UserError
+from p2pmods.builds.projects.location import module_paths
+from p2pmods.builds.projects.needs import Needs
+from p2pmods.builds.projects.required_files import toolchain_for
+from p2pmods.go.gocmd.project import load_go_sum, without_replaced
+from p2pmods.go.gocmd.toolchain_selection import deciding_line
+from p2pmods.go.gomod.modfile import parse_go_mod
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from p2pmods.builds.projects.commits import CommitReader, TrackedModule
+    from p2pmods.go.gocmd.toolchain_selection import LocalGo
+    from p2pmods.go.gomod.go_line import GoLine
+    from p2pmods.protocol.replication.needs import Need
+
+MAX_REST: Final = 10_000  # files
+
+
+class ToolchainChoice(Protocol):
+    """The settings and the `go` command that decide whether a project needs a toolchain. `local_go` blocks."""
+
+    @property
+    def environ(self) -> Mapping[str, str]: ...
+
+    @property
+    def local_go(self) -> Callable[[], LocalGo]: ...
+
+
+class RestCollector:
+    """Collects the needs of many modules. They have most lines of go.sum in common, so each line is parsed once."""
+
+    def __init__(self, toolchains: ToolchainChoice) -> None:
+        self.paths: set[str] = set()  # of the modules themselves
+        self._toolchains = toolchains
+        self._lines: set[bytes] = set()
+        self._needs: dict[Need, bool] = {}  # whether a build reads each
+
+    def needs(self) -> tuple[Need, ...]:
+        """Return the needs. Zips that go.sum lists only for the tests of dependencies come last."""
+        return tuple(sorted(self._needs, key=lambda need: need.is_zip and not self._needs[need]))[:MAX_REST]
+
+    async def read(self, reader: CommitReader, modules: Sequence[TrackedModule]) -> None:
+        """Add the needs of `modules`. One that is too large or malformed does not affect the others."""
+        if len(self._needs) >= MAX_REST:
+            return
+        try:
+            blobs = await reader.objects([blob for module in modules for blob in module.blobs])
+        except UserError:
+            if len(modules) == 1:
+                return
+            for module in modules:
+                await self.read(reader, [module])
+        else:
+            await trio.to_thread.run_sync(self._add, modules, blobs)
+
+    def _add(self, modules: Sequence[TrackedModule], blobs: Mapping[str, bytes]) -> None:
+        for module in modules:
+            stop_if_cancelled()
+            lines = [line for line in blobs.get(module.sum_blob, b"").split(b"\n") if line not in self._lines]
+            files = {"go.mod": blobs.get(module.mod_blob, b""), "go.sum": b"\n".join(lines)}
+            self.paths |= module_paths(files["go.mod"])
+            with suppress(UserError):
+                (listed, build), _ = needs_in(files, self._toolchains)
+                self._needs |= {need: False for need in listed if need not in self._needs}
+                self._needs |= dict.fromkeys(build, True)
+                self._lines.update(map(_go_sum_line, listed))
+
+
+def _go_sum_line(need: Need) -> bytes:
+    module = need.key.module
+    return f"{module.path} {module.version}{'' if need.is_zip else '/go.mod'} {need.h1}".encode()
+
+
+def needs_in(files: Mapping[str, bytes], toolchains: ToolchainChoice) -> tuple[Needs, set[GoLine]]:
+    """Return the needs and deciding lines of committed go.mod, go.work and go.sum files. Blocks. Raises UserError."""
+    try:
+        parsed = {name: parse_go_mod(data, is_main=True) for name, data in files.items() if not name.endswith(".sum")}
+    except MalformedData as error:
+        raise UserError(str(error)) from error
+    mods = [mod for name, mod in parsed.items() if name.endswith("go.mod")]
+    work = next((mod for name, mod in parsed.items() if name.endswith("go.work")), None)
+    lines = b"\n".join(data for name, data in files.items() if name.endswith(".sum"))
+    sums = without_replaced(load_go_sum(lines, "go.sum"), parsed.values())
+    _, toolchain = toolchain_for(work, mods, toolchains.environ, toolchains.local_go())
+    needs = Needs.of(sums, [module for mod in mods for module in mod.required], toolchain)
+    builds = [[mod] for mod in mods] if work is None else [mods]  # Teammates lack a go.work that is not committed.
+    return needs, {line for build in builds if (line := deciding_line(work, build))}
