@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import time
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import StoreError
-from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.module import FileKind
 from p2pmods.store.core import QUARANTINED, StoreCore
 from p2pmods.store.free_space import low_space_message
 from p2pmods.store.savings import RECENT_DAYS, PeriodSavings, Savings
@@ -25,6 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from p2pmods.store.alarms import AlarmRecords
+    from p2pmods.store.linked_zips import LinkedZips
     from p2pmods.store.pinned import PinnedFiles
 
 MAX_COUNTING_SHARE: Final = 0.02  # largest fraction of time spent counting the files in the module cache
@@ -54,7 +54,7 @@ class StoreStatistics:
     files: int = 0
     bytes: int = 0
     pinned_bytes: int = 0  # not part of `bytes`
-    linked_bytes: int = 0  # the part of `bytes` that is in hard links into Go's module cache, as last counted
+    linked_bytes: int = 0  # the part of both that is in hard links into Go's module cache, as last counted
     quarantined: int = 0
     alarms: tuple[Alarm, ...] = ()
     traffic: Mapping[str, FileTraffic] = field(default_factory=_no_traffic)
@@ -72,9 +72,12 @@ class StoreStatistics:
 class StoreCounts:
     """Counting a large store is slow, so each count is kept until the index changes."""
 
-    def __init__(self, core: StoreCore, pinned: PinnedFiles, savings: Savings, alarms: AlarmRecords) -> None:
+    def __init__(
+        self, core: StoreCore, pinned: PinnedFiles, linked: LinkedZips, savings: Savings, alarms: AlarmRecords
+    ) -> None:
         self._core = core
         self._pinned = pinned
+        self._linked = linked
         self._savings = savings
         self._alarms = alarms
         # Cached counts. Each tuple starts with the value of `Database.writes` at the time of counting.
@@ -86,7 +89,6 @@ class StoreCounts:
         self._pinned_zips: tuple[int, set[tuple[str, str]]] = (-1, set())  # with `PinnedFiles.changes` instead
         self._in_module_cache: tuple[int, Usage] = (-1, Usage())
         self._next_count_at = 0.0  # monotonic time before which the module cache is not recounted
-        self.linked_bytes = 0  # the size of the zips that `find_linked_zips` found last
 
     def statistics(self) -> StoreStatistics:
         """Return the store's statistics. Never raises: a broken index is reported in `disk_error`."""
@@ -106,7 +108,7 @@ class StoreCounts:
             files=files,
             bytes=size,
             pinned_bytes=self._pinned.used_bytes(),
-            linked_bytes=min(self.linked_bytes, size),
+            linked_bytes=min(self._linked.bytes, size + self._pinned.used_bytes()),
             quarantined=total.get(QUARANTINED, FileTraffic()).files,
             alarms=alarms,
             traffic={name: total.get(name, FileTraffic()) for name in sorted(_SOURCES)},
@@ -139,16 +141,6 @@ class StoreCounts:
             self._next_count_at = now + (time.thread_time() - started) / MAX_COUNTING_SHARE
         return self._in_module_cache[1]
 
-    def find_linked_zips(self) -> set[FileKey]:
-        """Return the zips that are hard links into Go's module cache. Blocks. Raises StoreError."""
-        linked = {}
-        for key, size in self._core.rows.adopted_zips():
-            with suppress(OSError):
-                if os.lstat(self._core.layout.file_name(key)).st_nlink > 1:
-                    linked[key] = size
-        self.linked_bytes = sum(linked.values())
-        return set(linked)
-
     def unproven_by_path(self) -> dict[str, int]:
         """Return, for each module path, the number of `.mod` files and zips that have no proof.
 
@@ -176,7 +168,7 @@ class StoreCounts:
         with suppress(StoreError):
             self._count_store()
             self._is_counted = True
-            self.find_linked_zips()
+            self._linked.count()
             self.module_cache_usage()
 
     def zip_counts(self) -> tuple[int, int]:

@@ -14,7 +14,7 @@ import errno
 import os
 import threading
 import uuid
-from contextlib import nullcontext, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -36,7 +36,7 @@ from p2pmods.store.trust.evidence import Pin, Source, SourceKind
 from p2pmods.store.types import StoredFile
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Iterator
     from pathlib import Path
 
     from p2pmods.store.core import StoreCore
@@ -271,6 +271,13 @@ class PinnedFiles:
                 self._add_row(file)
         return file
 
+    @contextmanager
+    def changing(self, file: StoredFile) -> Iterator[None]:
+        """Keep files from being added or removed while the caller replaces `file`, which need not be pinned."""
+        with self._lock:
+            yield
+            self._directory.look(file.path.name)
+
     def sync(self, file: StoredFile) -> None:
         """Flush a verified file and its name to the disk, so that it counts as a copy. Raises StoreError."""
         with fs.as_store_error("sync", file.path), suppress(FileNotFoundError):
@@ -304,7 +311,8 @@ class PinnedFiles:
         """Mark a file that no local client has requested yet."""
         if (path := self._look(key, h1)) is not None:
             with suppress(OSError):
-                os.utime(path, (0, 0))
+                if path.lstat().st_nlink == 1:  # Otherwise, the time also belongs to Go's module cache.
+                    os.utime(path, (0, 0))
             self._directory.look(path.name)
 
     def mark_used(self, key: FileKey, h1: str) -> None:

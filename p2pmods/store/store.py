@@ -21,6 +21,7 @@ import trio
 
 from p2pmods.base.errors import HashMismatch, MalformedData, StoreChanged, StoreError, ZipRefused
 from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.base.util.listeners import Listeners
 from p2pmods.config.policy.marks import Mark, MarkState
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.alarms import AlarmRecords
@@ -42,6 +43,7 @@ from p2pmods.store.index.audit_rotation import rotate_audit
 from p2pmods.store.index.bucket_queue import BucketQueue
 from p2pmods.store.index.upstream_verdicts import Verdicts
 from p2pmods.store.index.zip_checks import ZipChecks
+from p2pmods.store.linked_zips import LinkedZips
 from p2pmods.store.module_cache import ModuleCache, ModuleCacheScanner
 from p2pmods.store.pinned import PinnedFiles
 from p2pmods.store.savings import Savings
@@ -57,9 +59,10 @@ from p2pmods.store.types import (
     StoredZip,
     evidence_strength,
 )
+from p2pmods.store.zip_linker import ZipLinker
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
     from p2pmods.config.policy.rules import Rules
@@ -113,7 +116,10 @@ class Store:
         self.unreadable = core.unreadable
         self.on_damaged = core.on_damaged
         self.alarms = AlarmRecords(core, self._withdrawer)
-        self.counts = StoreCounts(core, self.pinned, self.savings, self.alarms)
+        self.on_read: Listeners[[Iterable[FileKey]]] = Listeners()  # gets the files that are served or copied
+        self.linked = LinkedZips(core, self.pinned)
+        self.linker = ZipLinker(core, self.pinned, self.linked, self.vanished)
+        self.counts = StoreCounts(core, self.pinned, self.linked, self.savings, self.alarms)
         self._logged_refusals: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_MAX_LOGGED_EVENTS)
         self._logged_uploads: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_MAX_LOGGED_EVENTS)
 
@@ -277,10 +283,20 @@ class Store:
             raise StoreChanged(f"{stored.key} is no longer in the cache") from None
         except OSError as error:
             raise fs.store_error("open", stored.path, error) from error
-        if fs.fingerprint(status) != stored.fingerprint:
+        if not self._is_verified(stored, fs.fingerprint(status)):
             os.close(descriptor)
             raise StoreChanged(f"{stored.key} has changed since it was verified")
+        self.on_read.notify([stored.key])
         return descriptor
+
+    def _is_verified(self, stored: StoredFile, fingerprint: str) -> bool:
+        """Return whether a file has the content of `stored`, which may have been looked up before it was linked."""
+        if fingerprint == stored.fingerprint:
+            return True
+        with suppress(StoreError):
+            row = self._core.rows.get(stored.key)
+            return row is not None and (row.sha256, row.fingerprint) == (stored.sha256, fingerprint)
+        return False
 
     def read_file(self, stored: StoredFile) -> bytes:
         descriptor = self.open_file(stored)
@@ -591,10 +607,14 @@ class Store:
     # The proof queue, which consists of the rows of `files` that have no proof
 
     def unproven_due(
-        self, limit: int, wanted: Callable[[str], bool] = lambda _path: True, cached: frozenset[str] | None = None
+        self,
+        limit: int,
+        wanted: Callable[[str], bool] = lambda _path: True,
+        cached: frozenset[str] | None = None,
+        spared: Container[str] = (),
     ) -> list[ModuleVersion]:
         """Return up to `limit` versions that are due for a lookup; see `FileRows.unproven_due`. Raises StoreError."""
-        return self._core.rows.unproven_due(limit, self._core.clock(), wanted, cached)
+        return self._core.rows.unproven_due(limit, self._core.clock(), wanted, cached, spared)
 
     def postpone_proofs(self, seconds: Mapping[ModuleVersion, float]) -> None:
         """Exclude each module from `unproven_due` for the given number of seconds. Raises StoreError."""

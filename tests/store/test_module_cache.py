@@ -151,7 +151,7 @@ def test_file_modified_during_the_commit_is_rejected(
         return found
 
     monkeypatch.setattr(commit, "hash_file", hash_then_append)
-    monkeypatch.setattr(quarantine, "_copy", None)  # Force a hard link, because a copy would not see the write.
+    monkeypatch.setattr(quarantine, "copy_file", None)  # Force a hard link, because a copy would not see the write.
     with pytest.raises(StoreError, match="changed while it was being read"):
         store.commit(verified(key("mod"), content_of(key("mod")), source=MODULE_CACHE_SOURCE), path)
     assert store.get_nowait(key("mod")) is None

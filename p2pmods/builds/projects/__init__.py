@@ -10,4 +10,5 @@ fetches the rest.
 
 For Go's own module cache, `cache_writer.py` adds files, `cache_history.py` remembers what it has had,
 `clone_infos.py` reads commit times from its clones, and `placeholders.py` removes `.info` files without a time.
+`known_caches.py` lists these caches.
 """

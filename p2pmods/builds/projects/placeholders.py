@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import hashlib
 from contextlib import suppress
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 from p2pmods.base.errors import P2pmodsError, StoreError
 from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.builds.projects.known_caches import known_caches
 from p2pmods.go.gomod.info import is_placeholder_info, placeholder_infos
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.store.module_cache import ModuleCache, is_placeholder_file
@@ -23,6 +23,7 @@ from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
     from collections.abc import Collection
+    from pathlib import Path
 
     from p2pmods.builds.projects.registry import Projects
     from p2pmods.go.gomod.module import FileKey
@@ -86,10 +87,8 @@ class PlaceholderCleaner:
                     self._store.drop_info(row.key, "it has no time")
 
     def _remove_everywhere(self, keys: Collection[FileKey] | None) -> None:
-        recorded = {Path(mode.module_cache) for project in self._projects.all() for mode in project.modes}
-        for directory in filter(Path.is_absolute, {self._default_cache, *recorded}):
+        for cache in known_caches(self._projects, self._default_cache):
             with suppress(P2pmodsError):
-                cache = ModuleCache(directory)
                 for key in cache.short_infos() if keys is None else keys:
                     self.remove(cache, key)
 

@@ -208,6 +208,7 @@ class CacheFiller:
         if not writer.add(key, read_chunks(path), gap.files.get(key)):
             return
         gap.record.files.add(str(key))
+        self._store.on_read.notify([key])
         if key.kind is FileKind.ZIP:
             self._store.savings.expect_unpacking(key, gap.cache.unpacked(key.module))
 

@@ -65,15 +65,16 @@ def _none() -> TrafficReport:
 
 
 def _demand(commands: StoreCommands) -> dict[str, Demand]:
-    """Return the files that any member has announced or is about to, and those of the listed projects."""
-    names = set[str]()
-    for team in commands.projects.last_copies.teams():
-        names |= trio.from_thread.run(commands.projects.used_files.names)
-        names |= team.announced()
+    """Return the files that any member has announced or is about to, the used ones and the listed projects'."""
+    teams = commands.projects.last_copies.teams()
+    used = trio.from_thread.run(commands.projects.used_files.names)
+    names = used.union(*(team.announced() for team in teams))
     projects = commands.projects.projects
     own = {need.name for project in projects.all() for need in project.rest}
     listed = {report["directory"] for report in commands.projects.resting()}
     own.update(need.name for project in projects.resting() if project.directory in listed for need in project.needs())
+    if not teams:
+        own |= used
     return dict.fromkeys(names, Demand.ANNOUNCED) | dict.fromkeys(own, Demand.OWN)
 
 

@@ -103,19 +103,19 @@ class DiskLimiter:
         limit = self._limit()
         if limit is None:
             return None
-        used_bytes = self._total_bytes() - self._store.counts.linked_bytes
+        used_bytes = self._unshared_bytes()
         if used_bytes + extra_bytes < limit and not (self.is_stuck and is_above_high_water(used_bytes, limit)):
             return None
         return f"the cache is near its disk_limit ({used_bytes / 1e9:.3g} GB of {limit / 1e9:.3g} GB used)"
 
-    def _total_bytes(self) -> int:
+    def _unshared_bytes(self) -> int:
         statistics = self._store.counts.statistics()
-        return statistics.bytes + statistics.pinned_bytes
+        return statistics.bytes + statistics.pinned_bytes - statistics.linked_bytes
 
     async def room(self) -> float:
         """Return the bytes that the store can gain before eviction begins. Raises StoreError."""
         limit = self._limit()
-        return math.inf if limit is None else limit * HIGH_WATER - await self._used_bytes(limit)
+        return math.inf if limit is None else limit * HIGH_WATER - await self._used_bytes()
 
     def mark_peer_only(self, key: FileKey) -> None:
         """Record that a stored zip was fetched only for peers.
@@ -185,13 +185,13 @@ class DiskLimiter:
         if (shortage := await trio.to_thread.run_sync(self._disk_shortage)).wished > 0:
             await self._evict(shortage, "low disk space", is_urgent=shortage.needed > 0)
         limit = self._limit()
-        used_bytes = await self._used_bytes(limit)
+        used_bytes = await self._used_bytes()
         last_copy_bytes = 0
         if limit is not None and is_above_high_water(used_bytes, limit):
             await self._wait_idle()
             reason = f"disk_limit: {used_bytes} of {limit} bytes were in use"
             last_copy_bytes = await self._evict(Shortage.within(used_bytes, limit, self._share), reason)
-            used_bytes = await self._used_bytes(limit)
+            used_bytes = await self._used_bytes()
         self.is_stuck = limit is not None and is_above_high_water(used_bytes, limit)
         is_cause = limit is not None and not is_above_high_water(used_bytes - last_copy_bytes, limit)
         had_last_copies = self.last_copy_bytes > 0
@@ -216,12 +216,10 @@ class DiskLimiter:
     def _has_bucket(self) -> bool:
         return Backup.BUCKET in self._backups()
 
-    async def _used_bytes(self, limit: int | None) -> int:
-        """Return the size of the store. Hard links are left out only if it matters, because finding them is slow."""
-        used_bytes = await trio.to_thread.run_sync(self._total_bytes)
-        if limit is not None and is_above_high_water(used_bytes, limit):
-            await trio.to_thread.run_sync(self._store.counts.find_linked_zips)
-            used_bytes -= self._store.counts.linked_bytes
+    async def _used_bytes(self) -> int:
+        """Return the bytes that count toward the limit. Go's module cache may have been cleaned at any time."""
+        await trio.to_thread.run_sync(self._store.linked.count)
+        used_bytes = await trio.to_thread.run_sync(self._unshared_bytes)
         if self._peer_only_zips:
             await trio.to_thread.run_sync(self._store.traffic.flush)
             used_bytes -= self._peer_only_bytes()

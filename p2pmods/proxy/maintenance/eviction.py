@@ -40,7 +40,7 @@ log = structlog.get_logger()
 
 
 def evictable_zips(store: Store) -> list[StoredZip]:
-    """Return the zips in the store, except published ones and hard links, which would free nothing. Blocks."""
+    """Return the zips in the store, except published ones. Blocks."""
     with suppress(StoreError):  # The disk may be full. `Store.evict` spares a zip whose request is unsaved.
         store.traffic.flush()
     page, after = store.zips_page(None)
@@ -49,15 +49,14 @@ def evictable_zips(store: Store) -> list[StoredZip]:
         stop_if_cancelled()
         page, after = store.zips_page(after)
         found += page
-    linked = store.counts.find_linked_zips()
-    return [entry for entry in found if entry.key not in linked]
+    return found
 
 
 class Eviction:
     """One round of deletions. Creating it blocks, and all methods raise StoreError.
 
-    `files` has the stored zips and the pinned files, each with its row. The caller may adjust or remove some before
-    it calls `choose`. `interest` blocks.
+    `files` has the stored zips and the pinned files, each with its row, except hard links, which would free nothing.
+    The caller may adjust or remove some before it calls `choose`. `interest` blocks.
     """
 
     def __init__(
@@ -71,14 +70,17 @@ class Eviction:
         self._confirmed = set[Candidate]()
         self._uploads = store.bucket_queue.upload_states() if has_bucket else {}
         zips, pinned = evictable_zips(store), store.pinned.all_files()
+        store.linked.count()
         current = interest()  # It is read last, so that it covers every listed file.
         for entry in zips:
             stop_if_cancelled()
-            if (row := store.file_rows.get(entry.key, is_scan=True)) is not None:
+            row = store.file_rows.get(entry.key, is_scan=True)
+            if row is not None and not store.linked.includes(row):
                 file = self._add(row, entry.last_used, current, has_stray_copy=entry.in_module_cache)
                 self._zips[file] = entry
         for row in pinned:
-            self._add(row, store.pinned.last_used(row), current)
+            if not store.linked.includes(row):
+                self._add(row, store.pinned.last_used(row), current)
 
     def _add(
         self, row: StoredFile, last_used: float, interest: Interest, *, has_stray_copy: bool = False
@@ -167,6 +169,8 @@ class Eviction:
         return sizes
 
     def _delete(self, file: Candidate, reason: str) -> int:
+        if self._store.linked.includes(self.files[file]):  # It was linked after it was chosen.
+            return 0
         if file in self._zips:
             return self._store.evict(self._zips[file], reason)
         return self._store.evict_pinned(self.files[file], reason, last_used=file.last_used)

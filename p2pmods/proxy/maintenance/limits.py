@@ -36,6 +36,9 @@ class MaintenanceLimits:
     scan_interval: float = 300.0  # Between checks of Go's module cache, which is scanned if it has changed.
     full_scan_interval: float = 86400.0  # Between scans if it has not.
     scan_delay: float = 15.0  # From the last request of a build to an early check.
+    link_interval: float = 10.0  # Between checks of whether Go's module cache has the zips that were just used.
+    link_checks: int = 6  # For each such zip, because `go` may take a while to save a large one.
+    link_sweep_interval: float = 3600.0  # Between checks of all zips.
     first_scrub_delay: float = 60.0  # Before the first scrub, so that the build that started the node goes first.
     scrub_interval: float = 3600.0  # Between scrubs.
     first_check_delay: float = 10.0  # Before the first size check. Short, because many nodes live for only one build.

@@ -46,7 +46,7 @@ def link_or_copy(source: Path, target: Path) -> None:
     descriptor, status = fs.open_regular(source)
     try:
         if not _link(source, target, status):
-            _copy(descriptor, target)
+            copy_file(descriptor, target)
     except BaseException:
         fs.remove(target)
         raise
@@ -72,7 +72,8 @@ def _link(source: Path, target: Path, status: os.stat_result) -> bool:
     return True
 
 
-def _copy(descriptor: int, target: Path) -> None:
+def copy_file(descriptor: int, target: Path) -> None:
+    """Create `target` with the contents of an open file, and sync it. Raises OSError."""
     copy = fs.create(target)
     try:
         if not _reflink(descriptor, copy):

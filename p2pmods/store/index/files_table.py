@@ -13,7 +13,7 @@ from p2pmods.store.types import FILE_COLUMNS, StoredFile, StoredZip, Usage
 
 if TYPE_CHECKING:
     import sqlite3
-    from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
 
     from p2pmods.store.datadir.layout import Layout
 
@@ -42,9 +42,6 @@ _PUBLISHED_FILES: Final = (
     "SELECT path || '@' || version || '.' || kind, h1, size FROM files"
     " WHERE source_kind = 'published' AND place = 0 AND kind != 'info'"
 )
-_ADOPTED_ZIPS: Final = (
-    "SELECT path, version, size FROM files WHERE source_kind = 'module-cache' AND place = 0 AND kind = 'zip'"
-)
 # The imported versions. A zip that was already cached keeps its first source, so its row does not show the import.
 _CREATE_IMPORTS: Final = "CREATE TABLE IF NOT EXISTS imports (path TEXT, version TEXT, PRIMARY KEY (path, version))"
 _IMPORTS: Final = " UNION SELECT version FROM imports NATURAL JOIN files WHERE path = ?1 AND kind = 'zip'"
@@ -66,6 +63,10 @@ _SEARCH: Final = (
     " MAX(kind = 'zip'), COUNT(*) OVER () FROM files"
     " WHERE (sha256 != '' OR fingerprint = '') AND instr(lower(path || '@' || version), ?1)"
     " GROUP BY path, version ORDER BY CASE ?1 WHEN '' THEN -MAX(source_at) END, path, MAX(source_at) DESC LIMIT ?2"
+)
+_UNPROVEN: Final = (
+    " FROM files AS f WHERE proven = 0 AND kind != 'info' AND NOT EXISTS (SELECT 1 FROM files AS o"
+    " WHERE o.path = f.path AND o.version = f.version AND o.kind = f.kind AND o.proven = 1)"
 )
 _WHERE_KEY: Final = " WHERE path = ? AND version = ? AND kind = ?"
 
@@ -234,16 +235,15 @@ class FileRows:
     def update_fingerprints(self, changes: Iterable[tuple[StoredFile, StoredFile]]) -> None:
         """For each pair `(before, after)`, update the size and fingerprint if the row still equals `before`.
 
-        This is for files in the store whose status changed but whose contents did not. All updates share one
-        transaction.
+        This is for files whose status changed but whose contents did not. All updates share one transaction.
         """
         values = []
         for before, after in changes:
             *old, old_seal = _encode_row(before)
-            values.append((after.size, after.fingerprint, _encode_row(after)[-1], *old[:3], old_seal))
+            values.append((after.size, after.fingerprint, _encode_row(after)[-1], *old[:4], old_seal))
         sql = (
             "UPDATE files SET size = ?, fingerprint = ?, seal = ?"  # noqa: S608 (constants only)
-            f"{_WHERE_KEY} AND place = 0 AND seal = ?"
+            f"{_WHERE_KEY} AND place = ? AND seal = ?"
         )
         self._database.write(lambda connection: connection.executemany(sql, values))
 
@@ -306,11 +306,11 @@ class FileRows:
         """Return the PATH@VERSION.KIND name, the hash and the size of each `.mod` and zip published on this node."""
         return [(name, h1, size) for name, h1, size in self._read_separately(_PUBLISHED_FILES)]
 
-    def adopted_zips(self) -> list[tuple[FileKey, int]]:
-        """Return the stored zips that came from Go's module cache, with their sizes."""
-        rows = self._read_separately(_ADOPTED_ZIPS)
+    def zip_keys(self) -> list[FileKey]:
+        """Return the zips in the store."""
+        rows = self._read_separately("SELECT path, version FROM files WHERE place = 0 AND kind = 'zip'")
         with decoding():
-            return [(FileKey(ModuleVersion(path, version), FileKind.ZIP), size) for path, version, size in rows]
+            return [FileKey(ModuleVersion(path, version), FileKind.ZIP) for path, version in rows]
 
     def imported_versions(self, path: str, bucket_url: str) -> list[str]:
         """See `Store.imported_versions`."""
@@ -337,15 +337,20 @@ class FileRows:
         return Usage(*self._read_separately(_IN_MODULE_CACHE)[0])
 
     def unproven_due(
-        self, limit: int, now: float, wanted: Callable[[str], bool], in_module_cache: Collection[str] | None
+        self,
+        limit: int,
+        now: float,
+        wanted: Callable[[str], bool],
+        in_module_cache: Collection[str] | None,
+        spared: Container[str] = (),
     ) -> list[ModuleVersion]:
         """Return up to `limit` module versions whose `.mod` or zip is due for an attempt to get its proof.
 
         This covers verified files of the paths that `wanted` accepts, in the store and the module cache. The latter
-        can be limited to the paths `in_module_cache`.
+        can be limited to the paths `in_module_cache`. The PATH@VERSION.KIND names in `spared` are left out.
         """
         sql = (
-            "SELECT path, version, place FROM files"
+            "SELECT path, version, kind, place FROM files"
             " WHERE proven = 0 AND kind != 'info' AND sha256 != '' AND proof_next"
         )
 
@@ -354,7 +359,9 @@ class FileRows:
             # Use two queries, so that neither scans the postponed rows in between.
             until_now = connection.execute(f"{sql} <= ? ORDER BY proof_next", (now,))
             too_far = connection.execute(f"{sql} > ?", (now + MAX_PROOF_DELAY,))  # The clock was set back.
-            for path, version, place in itertools.chain(until_now, too_far):
+            for path, version, kind, place in itertools.chain(until_now, too_far):
+                if f"{path}@{version}.{kind}" in spared:
+                    continue
                 if place and in_module_cache is not None and path not in in_module_cache:
                     continue
                 with decoding():
@@ -389,12 +396,12 @@ class FileRows:
 
     def unproven_by_path(self) -> dict[str, int]:
         """Return, for each module path, how many `.mod` files and zips have no proof in the store or module cache."""
-        rows = self._read_separately(
-            "SELECT path, COUNT(DISTINCT version || kind) FROM files AS f WHERE proven = 0 AND kind != 'info'"
-            " AND NOT EXISTS (SELECT 1 FROM files AS o WHERE o.path = f.path AND o.version = f.version"
-            " AND o.kind = f.kind AND o.proven = 1) GROUP BY path"
-        )
-        return dict(rows)
+        return dict(self._read_separately(f"SELECT path, COUNT(DISTINCT version || kind){_UNPROVEN} GROUP BY path"))
+
+    def unproven_mods(self) -> set[str]:
+        """Return the PATH@VERSION.mod names of the go.mod files that `unproven_by_path` counts."""
+        rows = self._read_separately(f"SELECT path, version{_UNPROVEN} AND kind = 'mod'")
+        return {f"{path}@{version}.mod" for path, version in rows}
 
     def unproven_zips(self) -> list[tuple[str, str]]:
         """Return the path and version of each zip that has no proof, in the store or the module cache."""

@@ -22,7 +22,6 @@ from p2pmods.proxy.maintenance import disk_limit as disk_limiter
 from p2pmods.proxy.maintenance import eviction
 from p2pmods.proxy.maintenance.disk_limit import DiskLimiter, limit_in_bytes
 from p2pmods.proxy.maintenance.limits import MaintenanceLimits
-from p2pmods.store.counts import StoreCounts
 from p2pmods.store.deletion_rule import TEAM_WATER, Backup, Demand, Interest
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
@@ -566,9 +565,9 @@ async def test_limit_holds_after_the_clock_was_set_back_a_year(limited):
     assert limited.zips == [2, 3, 4]
 
 
-async def test_hard_link_is_not_evicted(limited: LimitedStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(StoreCounts, "find_linked_zips", lambda _store: {zip_of(MODULES[0])})
-    limited.limit_to_evict(2)
+async def test_hard_link_is_neither_counted_nor_evicted(limited: LimitedStore, tmp_path: Path) -> None:
+    (tmp_path / "linked").hardlink_to(limited.store.modules / zip_of(MODULES[0]).url_path)
+    limited.limit_to_evict(3)
     await limited.disk_limiter.check()
     assert limited.zips == [0, 3, 4]
 

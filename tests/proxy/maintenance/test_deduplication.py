@@ -1,0 +1,51 @@
+"""A running node shares the space of a zip soon after `go` has saved it."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+import trio
+
+from p2pmods.proxy.maintenance.deduplication import Deduplicator
+from p2pmods.proxy.maintenance.limits import MaintenanceLimits
+from p2pmods.store.module_cache import ModuleCache
+from tests.polling import wait_until
+from tests.store.module_caches import add_file, fill_module_cache
+from tests.store.opening import open_store
+from tests.store.samples import key, put
+from tests.world import WIDGET, noise
+
+QUICK = MaintenanceLimits(link_interval=0.01, link_checks=1)
+
+
+@pytest.mark.limits(maintenance=QUICK)
+async def test_served_zip_is_shared_again_after_each_clean(world):
+    world.publish(WIDGET, noise(100_000))
+    cache = world.directory / "cache"
+    async with world.node(module_cache=str(cache)) as client:
+        store = client.node.store
+        await client.file(WIDGET, "zip")
+        await client.wait_proven()
+        for _ in range(2):
+            [saved] = fill_module_cache(world, cache).rglob("*.zip")
+            assert (await client.file(WIDGET, "zip")).content == world.zips[WIDGET]
+            await wait_until(lambda: store.linked.includes(store.file_rows.get(key("zip", WIDGET))))
+            assert (await client.status())["held"]["linked"] == saved.stat().st_size
+            shutil.rmtree(cache)
+            assert (await client.status())["held"]["linked"] == 0
+    assert world.request_count(".zip") == 1
+
+
+async def test_old_duplicates_are_linked_once_builds_are_over(tmp_path):
+    store, cache = open_store(tmp_path / "data"), ModuleCache(tmp_path / "cache")
+    stored, saved = put(store, key("zip")), add_file(cache, key("zip"))
+    idle = trio.Event()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(Deduplicator(store, lambda: [cache], idle.wait, QUICK).run)
+        await wait_until(lambda: idle.statistics().tasks_waiting)
+        assert not saved.samefile(stored.path)
+        idle.set()
+        await wait_until(lambda: saved.samefile(stored.path))
+        nursery.cancel_scope.cancel()
+    store.close()
