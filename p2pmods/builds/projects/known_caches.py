@@ -4,19 +4,44 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import InvalidPath
+from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.store.module_cache import ModuleCache
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
     from p2pmods.builds.projects.registry import Projects
 
+MAX_ENVIRONMENTS: Final = 32
+_CACHE_VARIABLES: Final = ("GOMODCACHE", "GOPATH", "GOENV", "HOME", "XDG_CONFIG_HOME", "USERPROFILE", "APPDATA")
 
-def known_caches(projects: Projects, default: Path) -> list[ModuleCache]:
-    """Return the `default` cache, followed by those that the projects were last built with. Blocks."""
+
+class CommandCaches:
+    """The module caches of recent commands, which need not belong to a project."""
+
+    def __init__(self) -> None:
+        self._environments: BoundedDict[tuple[tuple[str, str], ...], None] = BoundedDict(MAX_ENVIRONMENTS)
+
+    def add(self, environ: Mapping[str, str]) -> bool:
+        """Record the environment of a command, and return whether its cache may be a new one."""
+        variables = tuple((name, environ[name]) for name in _CACHE_VARIABLES if name in environ)
+        is_new = variables not in self._environments
+        self._environments[variables] = None
+        return is_new
+
+    def directories(self) -> list[str]:
+        """Return each command's GOMODCACHE. Blocks."""
+        return [GoSettings(dict(variables)).emulate_go_env()["GOMODCACHE"] for variables in list(self._environments)]
+
+
+def known_caches(projects: Projects, default: Path, others: Iterable[str] = ()) -> list[ModuleCache]:
+    """Return the `default` cache, those that the projects were last built with, and the `others`. Blocks."""
     recorded = {mode.module_cache for project in projects.all() for mode in project.modes}
-    directories = dict.fromkeys([default, *map(Path, sorted(recorded))])
+    directories = dict.fromkeys([default, *map(Path, sorted(recorded)), *map(Path, others)])
     caches = []
     for directory in filter(Path.is_absolute, directories):
         with suppress(InvalidPath):

@@ -40,6 +40,7 @@ def clean(commands: StoreCommands) -> CleanReport:
             file.backup = Backup.NONE
     chosen = trio.from_thread.run(eviction.choose, Shortage(wished=math.inf))
     report = empty_report()
+    report["linked"] = {"files": store.linked.files, "bytes": store.linked.bytes}
     report["offline"] = probes.has_failed
     for size in eviction.delete(chosen, _REASON):
         _count(report["freed"], size)
@@ -57,7 +58,14 @@ def _count(total: TrafficReport, size: int) -> None:
 
 
 def empty_report() -> CleanReport:
-    return {"freed": _none(), "projects": _none(), "team": _none(), "irreplaceable": _none(), "offline": False}
+    return {
+        "freed": _none(),
+        "projects": _none(),
+        "team": _none(),
+        "irreplaceable": _none(),
+        "linked": _none(),
+        "offline": False,
+    }
 
 
 def _none() -> TrafficReport:

@@ -40,9 +40,14 @@ class Deduplicator:
         self._wait_idle = wait_idle
         self._limits = limits
         self._checks_left: dict[FileKey, int] = {}
+        self._sweep_at = -math.inf
         self._vanished = store.vanished.names()
         for event in (store.file_rows.on_change, store.pinned.on_change, store.on_read, store.linked.on_unlinked):
             event.append(self._watch)
+
+    def sweep_soon(self) -> None:
+        """Check all zips, because there is a new cache or `go` has downloaded some by itself."""
+        self._sweep_at = -math.inf
 
     def _watch(self, keys: Iterable[FileKey]) -> None:
         for key in keys:
@@ -51,13 +56,12 @@ class Deduplicator:
 
     async def run(self) -> None:
         """Link zips until canceled."""
-        sweep_at = -math.inf
         await trio.sleep(self._limits.link_interval)  # The build that started the node goes first.
         while True:
             vanished = self._store.vanished.names()
             with suppress(StoreError):  # The disk check reports it.
-                if trio.current_time() >= sweep_at or vanished is not self._vanished:
-                    sweep_at = trio.current_time() + self._limits.link_sweep_interval
+                if trio.current_time() >= self._sweep_at or vanished is not self._vanished:
+                    self._sweep_at = trio.current_time() + self._limits.link_sweep_interval
                     self._vanished = vanished
                     await self._link(lambda: self._store.linked.all_zips().values())
                 if self._checks_left:

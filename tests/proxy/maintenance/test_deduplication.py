@@ -32,6 +32,8 @@ async def test_served_zip_is_shared_again_after_each_clean(world):
             assert (await client.file(WIDGET, "zip")).content == world.zips[WIDGET]
             await wait_until(lambda: store.linked.includes(store.file_rows.get(key("zip", WIDGET))))
             assert (await client.status())["held"]["linked"] == saved.stat().st_size
+            cleaned = await client.control("POST", "clean", {})
+            assert (cleaned["freed"]["bytes"], cleaned["linked"]["bytes"]) == (0, saved.stat().st_size)
             shutil.rmtree(cache)
             assert (await client.status())["held"]["linked"] == 0
     assert world.request_count(".zip") == 1

@@ -88,6 +88,10 @@ const names = new Map(); // node ID -> machine name
 
 const rate = (name) => rates.get(name) ?? 0;
 const peerName = (node) => names.get(node) ?? node.slice(0, 8);
+const diskUsage = ({ bytes, linked = 0, limit }) =>
+  size(bytes - linked) +
+  (limit ? ` of ${size(limit)}` : "") +
+  (linked ? `, plus ${size(linked)} shared with Go's module cache` : "");
 const isOnline = (peer) => ["alive", "suspect", "leaf", "linked"].includes(peer.state);
 const stateText = (state, { not_uploading }) => (not_uploading ? `${state}, not uploading (${not_uploading})` : state);
 const teams = () => live.swarms.filter((swarm) => swarm.team);
@@ -479,7 +483,7 @@ function drawSummary() {
   const { held, sumdb, bucket, saved_today: today, build_cache: builds } = status;
   const { module_cache: cached, unproven } = held;
   const rows = [
-    ["Cache", `${count(held.zips, "module")}, ${size(held.bytes)}${held.limit ? ` of ${size(held.limit)}` : ""}`],
+    ["Cache", `${count(held.zips, "module")}, ${diskUsage(held)}`],
   ];
   if (cached?.zips) rows.push(["Go's module cache", `${count(cached.zips, "more module")}, ${size(cached.bytes)}`]);
   if (held.private || teams().some((team) => team.patterns))
