@@ -23,7 +23,7 @@ SLOW_RETRY_INTERVAL: Final = 600.0  # seconds
 T = TypeVar("T")
 
 
-def change_stamp(file: Path) -> tuple[int, ...] | None:
+def change_stamp(file: Path | str) -> tuple[int, ...] | None:
     """Return a value that changes whenever the file does, or None if the file is missing or inaccessible.
 
     Its last two items are the file's mtime and ctime in nanoseconds. Symbolic links are followed, so it also changes

@@ -7,6 +7,7 @@ few `stat` calls. If a project cannot be read, for example during a merge confli
 
 from __future__ import annotations
 
+import hashlib
 import math
 import os
 import threading
@@ -14,31 +15,31 @@ import time
 from dataclasses import dataclass, field
 from functools import cache, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import structlog
 import trio
 
-from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
+from p2pmods.base.concurrency.supervision import open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.system.file_watch import change_stamp
-from p2pmods.builds.projects.location import locate
+from p2pmods.base.system.files import modified_at
+from p2pmods.builds.projects.location import Location, locate, real_path
 from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
 from p2pmods.builds.projects.repository import Repository
-from p2pmods.builds.projects.repository_needs import Checkout, RepositoryNeeds
+from p2pmods.builds.projects.repository_needs import BATCH_SIZE, Checkout, CommitCache, Round
 from p2pmods.builds.projects.required_files import installed_go
-from p2pmods.builds.projects.working_tree import read_working_tree
+from p2pmods.builds.projects.working_tree import TreeParser, read_working_tree, watched_files
 from p2pmods.go.gocmd.build_mode import BuildMode
+from p2pmods.go.gocmd.settings import GoSettings
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
 
     from p2pmods.base.concurrency.foreground import Foreground
-    from p2pmods.base.errors import UserError
     from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.builds.projects.registry import KnownProject, Projects
-    from p2pmods.builds.projects.working_tree import WorkingTree
-    from p2pmods.go.gocmd.toolchain_selection import LocalGo
+    from p2pmods.builds.projects.working_tree import Parsed, WorkingTree
 
 NOT_RESPONDING: Final = "its directory is not responding"
 _TIME_RESOLUTION: Final = 2 * 10**9  # nanoseconds; the coarsest modification times, those of FAT
@@ -46,33 +47,81 @@ _TIME_RESOLUTION: Final = 2 * 10**9  # nanoseconds; the coarsest modification ti
 log = structlog.get_logger()
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Watch:
-    """The `files` that a project was read from, starting at `read_at` in nanoseconds since the epoch.
+    """Some `files` that were read, starting at `read_at` in nanoseconds since the epoch.
 
-    `state` has the settings that were used, and the result. `checkout` is set until its repositories have been read
-    too. The project is read again at the monotonic time `retry_at` even if nothing changes, and also if the clock
-    is set back, because it decides which branches are recent.
+    They are read again at the monotonic time `retry_at` even if nothing changes, and also if the clock is set back,
+    because it decides which branches are recent.
     """
 
-    files: list[Path]
+    files: Sequence[str | Path]
     read_at: int
-    state: object
-    checkout: Checkout | None
-    created_at: float
     retry_at: float = math.inf
-    stamps: dict[Path, tuple[int, ...] | None] = field(default_factory=dict)
+    created_at: float = field(default_factory=lambda: time.time())
+    stamps: list[tuple[int, ...] | None] | None = None
 
     def has_changed(self) -> bool:
         """Return whether one of the files may have changed since it was read. This may block indefinitely."""
-        recent = range(self.read_at - _TIME_RESOLUTION, time.time_ns() + _TIME_RESOLUTION)
-        for file in self.files:
-            stamp = change_stamp(file)
-            if file not in self.stamps and stamp and (stamp[-1] in recent or stamp[-2] in recent):
+        stamps = [change_stamp(file) for file in self.files]
+        if self.stamps is None:
+            self.stamps = stamps
+            recent = range(self.read_at - _TIME_RESOLUTION, time.time_ns() + _TIME_RESOLUTION)
+            if any(stamp[-1] in recent or stamp[-2] in recent for stamp in stamps if stamp):
                 self.retry_at = -math.inf
-            if self.stamps.setdefault(file, stamp) != stamp:
-                return True
-        return time.monotonic() >= self.retry_at or time.time() < self.created_at
+        return stamps != self.stamps or time.monotonic() >= self.retry_at or time.time() < self.created_at
+
+    def digest(self, modes: Sequence[BuildMode]) -> str:
+        """Return the value for `Projects.stamps`, or "" if a file may have changed. This may block indefinitely."""
+        if self.has_changed():
+            return ""
+        state = self.stamps, [(str(mode), mode.toolchain, mode.go) for mode in modes]
+        return hashlib.blake2b(repr(state).encode(), digest_size=8).hexdigest()
+
+
+@dataclass(slots=True)
+class _Followed:
+    """A project whose working tree has been read. `state` has the settings that were used, and the result.
+
+    `commits` is None while its repositories are due to be read. The caches keep only what `parsed` and `results`
+    refer to.
+    """
+
+    state: object
+    tree: list[_Watch]
+    checkout: Checkout | None
+    parsed: list[Parsed]
+    results: list[object]
+    commits: list[_Watch] | None = None
+
+
+class _GitTree(NamedTuple):
+    """A Git working tree. `watch` notices a change of its `branch` or its `location`."""
+
+    repository: Repository
+    location: Location
+    branch: str | None
+    detached_at: float
+    watch: _Watch
+
+    @classmethod
+    def read(cls, repository: Repository) -> _GitTree:
+        head = repository.git_dir / "HEAD"
+        watch = _Watch([head, repository.common_dir / "config", repository.top / "go.mod"], time.time_ns())
+        watch.has_changed()  # This takes the first stamps.
+        branch = repository.branch()
+        detached_at = modified_at(head) / 1e9 if branch == "" else 0.0
+        return cls(repository, locate(repository.top), branch, detached_at, watch)
+
+
+class _Pass:
+    """The lookups that the projects share while their working trees are read once. They block."""
+
+    def __init__(self, environ: Mapping[str, str]) -> None:
+        self.installed = cache(partial(installed_go, environ))
+        self.git_tree = cache(_GitTree.read)
+        self.environ = cache(lambda toolchain: BuildMode(toolchain=toolchain).environ(environ))
+        self.default_toolchain = cache(lambda: GoSettings(environ).get("GOTOOLCHAIN"))
 
 
 class Follower:
@@ -82,93 +131,197 @@ class Follower:
         self.environ = environ
         self._projects = projects
         self._limits = limits
-        self._repositories = RepositoryNeeds(projects, environ, limits)
-        self._watches: dict[str, _Watch] = {}
-        self._visitor = DirectoryVisitor(limits.directory_timeout)
-        self._lock = threading.Lock()
+        self._followed: dict[str, _Followed] = {}
+        self._poller = DirectoryVisitor(limits.directory_timeout)
+        self._reader = DirectoryVisitor(limits.directory_timeout)
+        self._parser = TreeParser(partial(self._reader.excused, projects.share))
+        self._commit_cache = CommitCache()
+        self._polling = threading.Lock()
+        self._reading_trees = threading.Lock()
         self._reading_repositories = trio.Lock()
 
     async def run(self, foreground: Foreground) -> None:
         """Follow the projects until canceled. A slow `git` command does not delay the working trees."""
         await trio.to_thread.run_sync(self._projects.all)  # This reads the list, so that later calls do not block.
-        async with open_tasks() as tasks:
-            while True:
-                await trio.sleep_until(next_tick(self._limits.follow_interval))
-                await foreground.wait_idle()
-                await trio.to_thread.run_sync(self.check_trees)
-                if not self._reading_repositories.locked():
-                    tasks.start_soon(self._read_repositories, foreground.wait_idle)
+        with self._projects.batch():
+            async with open_tasks() as tasks:
+                while True:
+                    await trio.sleep_until(next_tick(self._limits.follow_interval))
+                    await foreground.wait_idle()
+                    await trio.to_thread.run_sync(self.check_trees)
+                    await trio.to_thread.run_sync(self._projects.flush)
+                    if not self._reading_repositories.locked():
+                        tasks.start_soon(self._read_repositories, foreground.wait_idle)
 
     async def check(self) -> None:
         """Read the working trees and the repositories that are new or have changed."""
-        await trio.to_thread.run_sync(self.check_trees)
-        await self._read_repositories()
+        with self._projects.batch():
+            await trio.to_thread.run_sync(self.check_trees)
+            await self._read_repositories()
 
-    def check_trees(self) -> None:
-        """Read the working trees that are new or have changed. Thread-safe. Blocks, but not indefinitely."""
-        with self._lock:
+    def check_trees(self, timeout: float | None = None) -> set[str]:
+        """Read the working trees that are new or have changed. Thread-safe. Blocks, but not indefinitely.
+
+        With a `timeout`, no read starts after so many seconds, and a tree is skipped if its files are the same as
+        before the node started. Return the directories that were left unread for lack of time.
+        """
+        deadline = math.inf if timeout is None else time.monotonic() + timeout
+        with self._projects.batch():
             self._projects.locate_exclusions()
             self._projects.restore_modes()
-            projects = {project.directory: project for project in self._projects.all()}
-            for directory in self._watches.copy().keys() - projects.keys():  # resting or removed
-                del self._watches[directory]
-            installed = cache(partial(installed_go, self.environ))
-            for directory in self._visitor.visit_all(projects, lambda name: self._check(projects[name], installed)):
+            changed = self._find_changed(trusts_saved=timeout is not None)
+            wait = -1 if timeout is None else max(deadline - time.monotonic(), 0)
+            if changed and self._reading_trees.acquire(timeout=wait):
+                try:
+                    self._read_trees(changed, deadline)
+                finally:
+                    self._reading_trees.release()
+            stuck = self._poller.stuck() | self._reader.stuck()
+            for directory in stuck:
                 self._projects.update(directory, None, NOT_RESPONDING)
+        return {name for name, followed in changed.items() if self._followed.get(name) is followed} - stuck
+
+    def _find_changed(self, *, trusts_saved: bool) -> dict[str, _Followed | None]:
+        """Return the directories whose working trees must be read, newest first, each with its outdated entry."""
+        changed: dict[str, _Followed | None] = {}
+        has_changed = cache(_Watch.has_changed)  # The projects in one working tree share some watches.
+
+        def poll(directory: str) -> None:
+            project, followed = projects[directory], self._followed.get(directory)
+            if followed is None:
+                if not (trusts_saved and self._is_as_saved(project)):
+                    changed[directory] = None
+            elif not self._is_current(project, followed, has_changed):
+                changed[directory] = followed
+            elif any(map(has_changed, followed.commits or ())):
+                followed.commits = None
+
+        with self._polling:
+            projects = {project.directory: project for project in self._projects.all()}
+            for directory in self._followed.copy().keys() - projects.keys():  # resting or removed
+                del self._followed[directory]
+            stuck = self._reader.stuck()
+            self._poller.visit_all([name for name in projects if name not in stuck], poll)
+            return changed.copy()
+
+    def _is_as_saved(self, project: KnownProject) -> bool:
+        if project.problem or not (saved := self._projects.stamps.get(project.directory)):
+            return False
+        return _Watch(watched_files(project.directory, project.modes), time.time_ns()).digest(project.modes) == saved
+
+    def _is_current(self, project: KnownProject, followed: _Followed, has_changed: Callable[[_Watch], bool]) -> bool:
+        is_same = followed.state == (self._inputs(project), self._state(project))
+        return is_same and not any(map(has_changed, followed.tree))
+
+    def _inputs(self, project: KnownProject) -> object:
+        return project.modes, project.settings.toolchain, self._projects.exclusions
 
     def _state(self, project: KnownProject) -> object:
         """Return a value that changes if a command or a timeout has changed what is known about the project."""
         is_missing = project.directory in self._projects.missing
         return project.build, project.problem, project.location, is_missing
 
-    def _check(self, project: KnownProject, installed: Callable[[], LocalGo]) -> None:
-        directory = project.directory
-        inputs = project.modes, project.settings.toolchain, self._projects.exclusions
-        watch = self._watches.get(directory)
-        if watch is not None and watch.state == (inputs, self._state(project)) and not watch.has_changed():
-            return
-        started = time.time_ns()
-        tree = read_working_tree(Path(directory), project.modes, self.environ, installed)
-        checkout = self._checkout(project, tree, installed) if tree.exists else None
+    def _read_trees(self, changed: Mapping[str, _Followed | None], deadline: float) -> None:
+        projects = {project.directory: project for project in self._projects.all() if project.directory in changed}
+        shared = _Pass(self.environ)
+
+        def read(directory: str) -> None:
+            if time.monotonic() >= deadline:
+                return
+            followed = self._followed.get(directory)  # Another thread may have read the tree meanwhile.
+            if followed is None or not self._is_current(projects[directory], followed, _Watch.has_changed):
+                self._read_tree(projects[directory], shared)
+
+        self._reader.visit_all(projects, read)
+
+    def _read_tree(self, project: KnownProject, shared: _Pass) -> None:
+        directory, inputs, started = project.directory, self._inputs(project), time.time_ns()
+        watch = _Watch(watched_files(directory, project.modes), started)
+        installed = partial(self._reader.excused, shared.installed)
+        tree = read_working_tree(Path(directory), project.modes, self.environ, installed, self._parser)
+        stamp = watch.digest(project.modes)
+        update = partial(self._reader.excused, self._projects.update)
+        checkout, git_trees = None, []
         if tree.exists:
+            checkout = _checkout(project, tree, shared)
+            location = checkout.location
+            git_trees = list(map(shared.git_tree, checkout.modules))
+            detached_at = max((item.detached_at for item in git_trees), default=0.0)
             self._projects.missing.discard(directory)
+            self._projects.extend_exclusions(real_path(directory), location)
+            updated = update(
+                directory, tree.needs, tree.problem, location, tree.go_lines, stamp=stamp, detached_at=detached_at
+            )
+            if tree.problem or not location.is_known:
+                watch.retry_at = min(watch.retry_at, time.monotonic() + self._limits.reread_interval)
         else:
             self._projects.missing.add(directory)
-        location = None if checkout is None else checkout.location
-        needs = tree.needs if tree.exists else None
-        updated = self._projects.update(directory, needs, tree.problem, location, tree.go_lines)
-        watch = _Watch(tree.watched, started, (inputs, self._state(updated or project)), checkout, time.time())
-        if tree.problem or (location is not None and not location.is_known):
-            watch.retry_at = time.monotonic() + self._limits.reread_interval
-        watch.has_changed()  # This takes the first stamps.
-        self._watches[directory] = watch
-
-    def _checkout(self, project: KnownProject, tree: WorkingTree, installed: Callable[[], LocalGo]) -> Checkout:
-        root = Path(os.path.realpath(project.directory))
-        modules: dict[Repository, list[Path]] = {}
-        if (repository := Repository.containing(root)) is not None:
-            modules[repository] = []
-        for module in dict.fromkeys(Path(os.path.realpath(module)) for module in tree.modules):
-            if (repository := Repository.containing(module)) is not None:
-                modules.setdefault(repository, []).append(module)
-        environ = BuildMode(toolchain=project.settings.toolchain).environ(self.environ)
-        trees = {repository: locate(repository.top) for repository in modules}
-        names = {repository: location.repository for repository, location in trees.items()}
-        # A workspace may use a directory that has a go.mod only in other commits.
-        location = locate(root, tree.builds).including(*(item for item in trees.values() if item.repository))
-        return Checkout(root, modules, location, names, tree.is_vendored, environ, lambda: tree.go or installed())
+            updated = update(directory, None)
+        state = inputs, self._state(updated or project)
+        watches = [watch, *(item.watch for item in git_trees)]
+        earlier = self._followed.get(directory)
+        results = earlier.results if earlier and tree.exists else []
+        self._followed[directory] = _Followed(state, watches, checkout, tree.parsed, results)
 
     async def _read_repositories(self, wait_turn: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint) -> None:
         async with self._reading_repositories:
+            followed = self._followed.copy()
+            checkouts = {name: item.checkout for name, item in followed.items() if item.checkout is not None}
+            due: dict[str, list[tuple[KnownProject, Checkout]]] = {}
             for project in self._projects.all():
-                watch = self._watches.get(project.directory)
-                if watch is not None and watch.checkout is not None and project.problem != NOT_RESPONDING:
-                    problems: list[UserError] = []
-                    checkout = watch.checkout
-                    watch.checkout = None
-                    with error_boundary("reading a project"):
-                        watch.files = watch.files + await self._repositories.update(project, checkout, problems)
-                    if problems:
-                        log.debug("failed to read a project", directory=project.directory, reason=str(problems[0]))
-                        watch.retry_at = min(watch.retry_at, time.monotonic() + self._limits.reread_interval)
-                    await wait_turn()
+                name = project.directory
+                if name in checkouts and followed[name].commits is None and project.problem != NOT_RESPONDING:
+                    due.setdefault(project.repository, []).append((project, checkouts[name]))
+            for projects in due.values():
+                reading = Round(self._projects, [*checkouts.values()], self._commit_cache, self.environ, self._limits)
+                await self._do_round(reading, projects, followed, wait_turn)
+
+    async def _do_round(
+        self,
+        reading: Round,
+        projects: list[tuple[KnownProject, Checkout]],
+        followed: Mapping[str, _Followed],
+        wait_turn: Callable[[], Awaitable[None]],
+    ) -> None:
+        started = time.time_ns()
+        watch_of = cache(lambda tree: _Watch(reading.watched.get(tree, ()), started))
+        projects.sort(key=lambda item: item[0].real_path)  # The projects of a batch should share their working tree.
+        for start in range(0, len(projects), BATCH_SIZE):
+            batch = projects[start : start + BATCH_SIZE]
+            outcomes = await reading.update(batch)
+            for project, checkout in batch:
+                problems, results = outcomes.get(project.directory, ([], []))
+                watches = list(map(watch_of, checkout.modules))
+                if problems:
+                    log.debug("failed to read a project", directory=project.directory, reason=str(problems[0]))
+                    watches.append(_Watch((), started, time.monotonic() + self._limits.reread_interval))
+                followed[project.directory].results = results
+                followed[project.directory].commits = watches
+            await wait_turn()
+
+
+def _checkout(project: KnownProject, tree: WorkingTree, shared: _Pass) -> Checkout:
+    real = {path: Path(os.path.realpath(path)) for path in dict.fromkeys([Path(project.directory), *tree.modules])}
+    root = real[Path(project.directory)]
+    used = {real[module] for module in tree.modules}
+    modules: dict[Repository, list[Path]] = {}
+    for path in dict.fromkeys(real.values()):
+        if (repository := Repository.containing(path)) is not None:
+            inside = modules.setdefault(shared.git_tree(repository).repository, [])
+            if path in used:
+                inside.append(path)
+    trees = list(map(shared.git_tree, modules))
+    # A workspace may use a directory that has a go.mod only in other commits.
+    location = locate(root, tree.builds).including(*(item.location for item in trees if item.location.repository))
+    go, installed = tree.go, shared.installed
+    return Checkout(
+        root,
+        modules,
+        project.location if location == project.location else location,  # Two copies would waste memory.
+        names={item.repository: item.location.repository for item in trees},
+        branches={item.repository: item.branch for item in trees},
+        is_vendored=tree.is_vendored,
+        environ=shared.environ(project.settings.toolchain),
+        local_go=lambda: go or installed(),
+        toolchain_key=(go, project.settings.toolchain or shared.default_toolchain()),
+    )

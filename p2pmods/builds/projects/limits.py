@@ -33,10 +33,13 @@ class ProjectLimits:
     """Limits for the list of projects, and for the background work that follows and replicates them."""
 
     project_ttl: float = 30 * 86400.0  # without a use, after which a project rests unless it was added by hand
-    max_projects: int = 250  # beyond this, a deleted one or else the least recently used one is forgotten
+    # Beyond these three, a deleted project or else the least recently used one is forgotten. See `overflow.py`.
+    max_projects: int = 250  # A repository counts once, with all its modules and worktrees.
+    max_repository_directories: int = 2000
+    max_directories: int = 5000
     max_removed: int = 1000  # removed directories that are remembered
     follow_interval: float = 15.0  # between checks of each project's go.mod, go.sum and Git refs
-    directory_timeout: float = 2.0  # for reading one working tree, after which it is reported as not responding
+    directory_timeout: float = 2.0  # without progress, after which a working tree is reported as not responding
     read_timeout: float = 30.0  # for one `git` command
     reread_interval: float = 900.0  # between attempts to read a project that is unchanged but could not be read
     # Between searches for builds that use an unwatched temporary directory, and, without inotify, the longest time

@@ -6,11 +6,11 @@ thread cannot be interrupted, so each directory gets one thread at a time, and n
 
 from __future__ import annotations
 
+import sys
 import threading
-import time
 from collections import deque
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
 import trio
@@ -24,9 +24,10 @@ if TYPE_CHECKING:
 
     from p2pmods.builds.projects.limits import SessionLimits
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
-_STALL_DURATION: Final = 0.1  # seconds without progress after which more threads take over the other directories
+_SAMPLE_INTERVAL: Final = 0.1  # seconds between checks of whether the visiting threads make progress
 
 
 @dataclass(eq=False)
@@ -71,44 +72,78 @@ class ProjectReader:
                 state.is_stuck = True
 
 
+@dataclass(slots=True)
+class _Visit:
+    """A visit in progress. Its `thread` was last seen at `position`, and has been `blocked` for so many seconds."""
+
+    thread: int
+    position: object = None
+    blocked: float = 0.0
+    is_excused: bool = False
+
+    def sample(self) -> None:
+        frame = sys._current_frames().get(self.thread)  # It is documented, despite its name.
+        position = frame and (frame, frame.f_lasti)
+        if position == self.position and not self.is_excused:
+            self.blocked += _SAMPLE_INTERVAL
+        else:  # A disk that answers only now and then must still use up the timeout.
+            self.blocked = max(self.blocked - _SAMPLE_INTERVAL, 0)
+        self.position = position
+
+
 class DirectoryVisitor:
     """Visits many directories, of which any number may block. One thread does that while none of them blocks.
 
-    A directory counts as stuck when its visit has taken `timeout` seconds. It is skipped until that visit ends.
+    A directory counts as stuck when its visit has been blocked for `timeout` seconds. It is skipped until that visit
+    ends. A clock cannot tell a dead disk from a busy machine, so a visit counts as blocked only if its thread stays
+    at one instruction while the waiting thread gets its turns.
     """
 
     def __init__(self, timeout: float) -> None:
         self._timeout = timeout
         self._changed = threading.Condition()
-        self._deadlines: dict[str, float] = {}  # of the visits in progress
+        self._visits: dict[str, _Visit] = {}
 
     def visit_all(self, directories: Iterable[str], visit: Callable[[str], None]) -> set[str]:
         """Call `visit` for each directory, and return those that are stuck. Blocks, but not indefinitely."""
         with self._changed:
-            waiting = deque(directory for directory in directories if directory not in self._deadlines)
+            waiting = deque(directory for directory in directories if directory not in self._visits)
             threads = 1
-            while waiting:
-                for _ in range(min(threads, len(waiting))):
-                    threading.Thread(target=self._work, args=(waiting, visit), daemon=True).start()
-                threads *= 2
-                before = len(waiting) + 1
-                while 0 < len(waiting) < before:
-                    before = len(waiting)
-                    self._changed.wait(_STALL_DURATION)
-            while (remaining := max(self._deadlines.values(), default=0) - time.monotonic()) > 0:
-                self._changed.wait(remaining)
-            return set(self._deadlines)
+            while waiting or len(self.stuck()) < len(self._visits):
+                is_stalled = self._visits and all(item.blocked for item in self._visits.values())
+                if waiting and (threads == 1 or is_stalled):
+                    for _ in range(min(threads, len(waiting))):
+                        threading.Thread(target=self._work, args=(waiting, visit), daemon=True).start()
+                    threads *= 2
+                if not self._changed.wait(_SAMPLE_INTERVAL):
+                    for directory in self._visits.keys() - self.stuck():
+                        self._visits[directory].sample()
+            return self.stuck()
+
+    def stuck(self) -> set[str]:
+        with self._changed:
+            return {directory for directory, item in self._visits.items() if item.blocked >= self._timeout}
+
+    def excused(self, work: Callable[P, T], /, *arguments: P.args, **options: P.kwargs) -> T:
+        """From a visit, call a function that may wait for something other than the directory, such as a lock."""
+        with self._changed:
+            (visit,) = (item for item in self._visits.values() if item.thread == threading.get_ident())
+        visit.is_excused = True
+        try:
+            return work(*arguments, **options)
+        finally:
+            visit.is_excused = False
 
     def _work(self, waiting: deque[str], visit: Callable[[str], None]) -> None:
         directory = ""
         while True:
             with self._changed:
-                self._deadlines.pop(directory, None)
+                self._visits.pop(directory, None)
                 if not waiting:
                     self._changed.notify_all()
                     return
                 directory = waiting.popleft()
-                self._deadlines[directory] = time.monotonic() + self._timeout
+                self._visits[directory] = _Visit(threading.get_ident())
             with error_boundary("reading a project"):
                 visit(directory)
 

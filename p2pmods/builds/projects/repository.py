@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 _MAX_POINTER_SIZE: Final = 4096  # bytes in a file that names a Git directory
+_REFTABLE_HEAD: Final = "ref: refs/heads/.invalid"
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +40,13 @@ class Repository:
         if pointer := read_pointer(git_dir):  # a linked worktree or a submodule
             git_dir = top / pointer.removeprefix("gitdir: ")
         return cls(top, git_dir, git_dir / read_pointer(git_dir / "commondir"))
+
+    def branch(self) -> str | None:
+        """Return the ref that is checked out, "" if HEAD is detached, or None if only `git` can tell. Blocks."""
+        head = read_pointer(self.git_dir / "HEAD")
+        if head.isalnum():
+            return ""
+        return head.removeprefix("ref: ") if head.startswith("ref: ") and head != _REFTABLE_HEAD else None
 
     def watched_files(self, refs: Iterable[str]) -> list[Path]:
         """Return the files and directories of which one changes after a fetch, a commit or a change of branch.

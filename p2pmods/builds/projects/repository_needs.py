@@ -3,20 +3,29 @@
 The `fetched` needs are the project's own in the commits that the user will merge next, and count as part of the
 project. The `rest` are those of all modules at the refs that `refs.py` chooses, so that a release, another branch or
 another module also builds during an outage.
+
+A repository may have hundreds of projects in its worktrees. They are updated together in a *round*, which reads each
+thing once.
 """
 
 from __future__ import annotations
 
+import hashlib
 import os
+import posixpath
 import time
+from collections import defaultdict
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
+from weakref import WeakValueDictionary
 
 import trio
 
+from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.errors import UserError
 from p2pmods.builds.projects.commits import CommitReader
 from p2pmods.builds.projects.committed_needs import MAX_REST, RestCollector, needs_in
@@ -25,12 +34,11 @@ from p2pmods.builds.projects.registry import Committed
 from p2pmods.protocol.replication.needs import MAX_NEEDS
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from p2pmods.builds.projects.commits import TrackedModule
     from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.builds.projects.location import Location
-    from p2pmods.builds.projects.needs import Needs
     from p2pmods.builds.projects.refs import Ref
     from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.builds.projects.repository import Repository
@@ -39,156 +47,299 @@ if TYPE_CHECKING:
     from p2pmods.protocol.replication.needs import Need
 
 MAX_MODULES: Final = 2000  # distinct states of go.mod and go.sum that are read from one repository
-_BATCH_SIZE: Final = 16  # modules that one `git` command reads
+_GO_FILES: Final = ("go.work", "go.work.sum", "go.mod", "go.sum")
+BATCH_SIZE: Final = 32  # modules that one `git` command reads
 
 
 @dataclass(frozen=True, slots=True)
 class Checkout:
     """A project's directory `root`, and the directories of its `modules` by repository. All are real paths.
 
-    `environ` and `local_go` decide whether it needs a toolchain. `local_go` blocks.
+    `environ` and `local_go` decide whether it needs a toolchain. `local_go` blocks. Checkouts with an equal
+    `toolchain_key` decide alike.
     """
 
     root: Path
     modules: Mapping[Repository, Sequence[Path]]
     location: Location
     names: Mapping[Repository, str]  # as in `location`
+    branches: Mapping[Repository, str | None]  # see `Repository.branch`
     is_vendored: bool
     environ: Mapping[str, str]
     local_go: Callable[[], LocalGo]
+    toolchain_key: object
+
+    def directories_in(self, tree: Repository) -> tuple[str | None, tuple[str, ...]]:
+        """Return the paths in a working tree of the root, if it is there, and of the modules."""
+        root = self.root.relative_to(tree.top).as_posix() if self.root.is_relative_to(tree.top) else None
+        return root, tuple(path.relative_to(tree.top).as_posix() for path in self.modules[tree])
+
+    def name_of(self, tree: Repository) -> str:
+        """Return a key that all worktrees of a repository share."""
+        return self.names[tree] or str(tree.top)
 
 
-@dataclass(slots=True)
-class _Cache:
-    """The modules `tracked` at each chosen ref of one repository, and the `rest` and module `paths` for `inputs`."""
+@dataclass(frozen=True)
+class _Fetched:
+    """What a project needs in one commit."""
 
-    tracked: dict[str, list[TrackedModule]] = field(default_factory=dict)
-    inputs: int | None = None
-    rest: tuple[Need, ...] = ()
-    paths: frozenset[str] = frozenset()
+    needs: tuple[Need, ...]
+    go_lines: set[GoLine]
 
 
-class RepositoryNeeds:
-    """Reads the repositories of `projects`. `environ` is the node's environment."""
+@dataclass(frozen=True)
+class _Rest:
+    """The needs and the module `paths` of all chosen modules of a repository."""
 
-    def __init__(self, projects: Projects, environ: Mapping[str, str], limits: ProjectLimits) -> None:
+    needs: tuple[Need, ...]
+    paths: frozenset[str]
+
+
+@dataclass(frozen=True)
+class _Tracked:
+    """The modules in one commit."""
+
+    modules: list[TrackedModule]
+
+
+class CommitCache:
+    """The results of earlier rounds. Each stays for as long as an `Outcome` refers to it."""
+
+    def __init__(self) -> None:
+        self.fetched: WeakValueDictionary[object, _Fetched] = WeakValueDictionary()  # by the files' contents
+        self.rests: WeakValueDictionary[object, _Rest] = WeakValueDictionary()
+        self.tracked: WeakValueDictionary[str, _Tracked] = WeakValueDictionary()
+
+
+class Outcome(NamedTuple):
+    """Why some commits of a project could not be read, and the cached `results` that it has used."""
+
+    problems: list[UserError]
+    results: list[object]
+
+
+@dataclass(frozen=True)
+class _BatchReader(CommitReader):
+    """Reads the files of a batch of projects, which are in `directories`, with one command for each commit."""
+
+    directories: frozenset[str]
+    _files: dict[str, bytes | None] = field(default_factory=dict)
+    _commits: set[str] = field(default_factory=set)
+
+    async def preload(self, commit: str) -> None:
+        if commit not in self._commits:
+            self._commits.add(commit)
+            paths = (
+                posixpath.normpath(f"{directory}/{name}") for directory in self.directories for name in _GO_FILES
+            )
+            names = [f"{commit}:{path}" for path in paths if path.isprintable()]
+            with suppress(UserError):  # Each project then reads its own, so that one bad file affects no other.
+                self._files.update(dict.fromkeys(names) | await super().objects(names))
+
+    async def objects(self, names: Sequence[str]) -> dict[str, bytes]:
+        if not all(name in self._files for name in names):
+            return await super().objects(names)
+        return {name: content for name in names if (content := self._files[name]) is not None}
+
+
+class Round:
+    """Reads the repositories of some of `projects`. `checkouts` are those of all, and `environ` is the node's.
+
+    `watched` has the files that show a later change, for each working tree that has been read.
+    """
+
+    def __init__(
+        self,
+        projects: Projects,
+        checkouts: Sequence[Checkout],
+        cache: CommitCache,
+        environ: Mapping[str, str],
+        limits: ProjectLimits,
+    ) -> None:
+        self.watched: dict[Repository, list[Path]] = {}
         self._projects = projects
+        self._checkouts = checkouts
+        self._cache = cache
         self._environ = environ
         self._limits = limits
-        self._caches: dict[str, dict[Repository, _Cache]] = {}  # by project; projects in one repository share one
+        self._refs: dict[object, tuple[list[Ref], list[Ref]]] = {}  # all and the chosen ones
+        self._trees: dict[Repository, tuple[list[Ref], list[Ref]]] = {}  # the refs to merge and the chosen ones
+        self._failures: dict[Repository, str] = {}
+        self._fetched: dict[object, _Fetched] = {}
+        self._rests: dict[object, tuple[_Rest, list[_Tracked]]] = {}
 
-    async def update(self, project: KnownProject, checkout: Checkout, problems: list[UserError]) -> list[Path]:
-        """Update the project's `fetched` and `rest` needs, and return the files to watch for changes.
+    async def update(self, batch: Sequence[tuple[KnownProject, Checkout]]) -> dict[str, Outcome]:
+        """Update the `fetched` and `rest` needs of some projects. If a commit cannot be read, earlier needs stay."""
+        directories: dict[Repository, set[str]] = defaultdict(set)
+        for _, checkout in batch:
+            for tree in checkout.modules:
+                root, modules = checkout.directories_in(tree)
+                directories[tree].update(filter(None, (root, *modules)))
+        timeout = self._limits.read_timeout
+        readers = {
+            tree: _BatchReader(tree, self._environ, timeout, frozenset(names)) for tree, names in directories.items()
+        }
+        outcomes = {}
+        for project, checkout in batch:
+            with error_boundary("reading a project"):
+                outcomes[project.directory] = await self._update(project, checkout, readers)
+        return outcomes
 
-        If a commit cannot be read, the reason is added to `problems`, and the earlier needs stay.
-        """
-        problems_before = len(problems)
-        watched: list[Path] = []
-        fetched: list[Need] = []
-        incoming: list[Need] = []
+    async def _update(
+        self, project: KnownProject, checkout: Checkout, readers: Mapping[Repository, _BatchReader]
+    ) -> Outcome:
+        outcome = Outcome([], [])
+        fetched: list[tuple[Need, ...]] = []
+        incoming: list[tuple[Need, ...]] = []
+        rests: list[tuple[Need, ...]] = []
         go_lines: set[GoLine] = set()
-        rest: list[Need] = []
         paths: dict[str, frozenset[str]] = {}
         location = checkout.location
-        for repository, cache in self._caches_for(project, checkout).items():
-            reader = CommitReader(repository, self._environ, self._limits.read_timeout)
-            refs: list[Ref] = []
-            chosen: list[Ref] = []
+        for tree in checkout.modules:
             try:
-                refs = await reader.refs()
-                chosen = await trio.to_thread.run_sync(partial(worth_keeping, refs, now=time.time()))
-                to_merge = next_to_merge(refs)
-                for commit, (needs, lines) in (await _read_fetched(reader, to_merge, checkout, problems)).items():
+                to_merge, chosen = await self._read_refs(readers[tree], checkout)
+                for commit, found in (await self._read_fetched(readers[tree], to_merge, checkout, outcome)).items():
                     if commit == to_merge[0].target:
-                        incoming += needs.listed
-                    fetched += needs.listed
-                    go_lines |= lines
-                rest += await self._read_rest(reader, cache, chosen, project, checkout)
-                name = checkout.names[repository] or project.real_path
-                paths[name] = cache.paths.union(paths.get(name, ()))
+                        incoming.append(found.needs)
+                    fetched.append(found.needs)
+                    go_lines |= found.go_lines
+                rest = await self._read_rest(readers[tree], chosen, project, checkout, outcome)
+                rests.append(rest.needs)
+                name = checkout.names[tree] or project.real_path
+                paths[name] = paths[name] | rest.paths if name in paths else rest.paths
             except UserError as error:
-                problems.append(error)
-                rest += project.rest
-            # A remote's ref is not chosen while a local branch has the same commit, but a fetch may move it.
-            remotes = {f"refs/remotes/{ref.remote}/HEAD" for ref in refs if ref.remote}
-            watched += repository.watched_files([*remotes, *(ref.name for ref in (*chosen, *next_to_merge(refs)))])
-        if len(problems) > problems_before:
-            fetched += project.fetched
+                self._failures[tree] = str(error)
+                outcome.problems.append(error)
+                rests.append(project.rest)
+        if outcome.problems:
+            fetched.append(project.fetched)
             go_lines |= project.committed.go_lines
             location = location.after(project.committed.location)
             paths = {**project.committed.modules, **paths}
         await trio.to_thread.run_sync(
             self._projects.update_commits,
             project.directory,
-            tuple(dict.fromkeys(fetched))[:MAX_NEEDS],
-            tuple(dict.fromkeys(rest))[:MAX_REST],
-            Committed(location, paths, frozenset(go_lines), tuple(dict.fromkeys(incoming))[:MAX_NEEDS]),
+            _union(fetched)[:MAX_NEEDS],
+            _union(rests)[:MAX_REST],
+            Committed(location, paths, frozenset(go_lines), _union(incoming)[:MAX_NEEDS]),
         )
-        return watched
+        return outcome
 
-    def _caches_for(self, project: KnownProject, checkout: Checkout) -> dict[Repository, _Cache]:
-        directories = {known.directory for known in self._projects.all()}
-        self._caches = {name: caches for name, caches in self._caches.items() if name in directories}
-        existing = {repository: cache for caches in self._caches.values() for repository, cache in caches.items()}
-        caches = {repository: existing.get(repository) or _Cache() for repository in checkout.modules}
-        self._caches[project.directory] = caches
-        return caches
+    def _worktrees(self, name: str) -> Iterable[tuple[Checkout, Repository]]:
+        return ((item, tree) for item in self._checkouts for tree in item.modules if item.name_of(tree) == name)
 
-    def _is_allowed(self, project: KnownProject, top: Path, directory: str) -> bool:
-        """Return whether the project's needs may include those of a tracked directory.
+    async def _read_refs(self, reader: CommitReader, checkout: Checkout) -> tuple[list[Ref], list[Ref]]:
+        """Return the refs that this working tree will merge next, and those to keep for its repository."""
+        tree = reader.repository
+        if tree in self._failures:
+            raise UserError(self._failures[tree])
+        if tree in self._trees:
+            return self._trees[tree]
+        self.watched[tree] = tree.watched_files(())
+        name, branch = checkout.name_of(tree), checkout.branches[tree]
+        key = tree if branch is None else name
+        if key not in self._refs:
+            refs = await reader.refs()
+            branches = {other.branches[worktree] for other, worktree in self._worktrees(name)}
+            in_use = [ref._replace(is_current=True) if ref.name in branches else ref for ref in refs]
+            self._refs[key] = refs, await trio.to_thread.run_sync(partial(worth_keeping, in_use, now=time.time()))
+        refs, chosen = self._refs[key]
+        if branch is not None:
+            refs = [ref._replace(is_current=ref.name == branch) for ref in refs]
+        to_merge = next_to_merge(refs)
+        # A remote's ref is not chosen while a local branch has the same commit, but a fetch may move it.
+        remotes = {f"refs/remotes/{ref.remote}/HEAD" for ref in refs if ref.remote}
+        self.watched[tree] = tree.watched_files([*remotes, *(ref.name for ref in (*chosen, *to_merge))])
+        self._trees[tree] = to_merge, chosen
+        return to_merge, chosen
 
-        The user may have excluded the directory while it was a repository of its own.
-        """
-        names = (os.path.normcase(top / name) for name in (Path(directory), *Path(directory).parents))
-        return project.is_local or self._projects.exclusions.places.isdisjoint(names)
+    async def _read_fetched(
+        self, reader: _BatchReader, refs: Sequence[Ref], checkout: Checkout, outcome: Outcome
+    ) -> dict[str, _Fetched]:
+        root, modules = checkout.directories_in(reader.repository)
+        repository = checkout.name_of(reader.repository)
+        fetched = {}
+        for commit in dict.fromkeys(ref.target for ref in refs):
+            key = repository, commit, root, modules, checkout.is_vendored, checkout.toolchain_key
+            try:
+                if key not in self._fetched:
+                    await reader.preload(commit)
+                    files = await reader.go_files(commit, modules, root)
+                    if checkout.is_vendored:
+                        files = {name: data for name, data in files.items() if not name.endswith(".sum")}
+                    self._fetched[key] = await trio.to_thread.run_sync(self._parse, files, checkout)
+                fetched[commit] = self._fetched[key]
+            except UserError as error:
+                outcome.problems.append(error)
+        outcome.results.extend(fetched.values())
+        return fetched
+
+    def _parse(self, files: Mapping[str, bytes], checkout: Checkout) -> _Fetched:
+        key = checkout.toolchain_key, *((name, hashlib.sha256(data).digest()) for name, data in files.items())
+        if (found := self._cache.fetched.get(key)) is None:
+            needs, lines = needs_in(files, checkout)
+            found = self._cache.fetched[key] = _Fetched(self._projects.share(needs.listed), lines)
+        return found
 
     async def _read_rest(
-        self, reader: CommitReader, cache: _Cache, refs: Sequence[Ref], project: KnownProject, checkout: Checkout
-    ) -> tuple[Need, ...]:
-        tracked = {}
+        self, reader: CommitReader, refs: Sequence[Ref], project: KnownProject, checkout: Checkout, outcome: Outcome
+    ) -> _Rest:
+        name = checkout.name_of(reader.repository)
+        excluded = self._excluded(project, reader.repository.top)
+        key = name, tuple(refs), excluded, checkout.toolchain_key
+        if key not in self._rests:
+            tracked = await self._read_tracked(reader, refs)
+            modules = await trio.to_thread.run_sync(self._choose_modules, name, tracked, excluded)
+            self._rests[key] = await self._collect(reader, modules, checkout), tracked
+        outcome.results.append(self._rests[key])
+        return self._rests[key][0]
+
+    def _excluded(self, project: KnownProject, top: Path) -> frozenset[Path]:
+        """Return the tracked directories whose needs the project's must not include.
+
+        The user may have excluded a directory while it was a repository of its own.
+        """
+        prefix = os.path.normcase(top).rstrip(os.sep) + os.sep
+        places = () if project.is_local else self._projects.exclusions.places
+        return frozenset(Path(place[len(prefix) :]) for place in places if f"{place}{os.sep}".startswith(prefix))
+
+    async def _read_tracked(self, reader: CommitReader, refs: Sequence[Ref]) -> list[_Tracked]:
+        tracked = []
         for ref in refs:
             with suppress(UserError):  # A tag need not name a commit, and a partial clone may lack the trees.
-                known = cache.tracked.get(ref.target)
-                tracked[ref.target] = await reader.tracked_modules(ref.target) if known is None else known
-        cache.tracked = tracked
-        modules = await trio.to_thread.run_sync(self._choose_modules, project, reader.repository.top, tracked)
-        present = await reader.present_blobs(blob for module in modules for blob in module.blobs)
-        modules = [module for module in modules if present.issuperset(module.blobs)]
-        inputs = hash((*modules, project.settings))
-        if inputs != cache.inputs:
-            collector = RestCollector(checkout)
-            for start in range(0, len(modules), _BATCH_SIZE):
-                await collector.read(reader, modules[start : start + _BATCH_SIZE])
-            cache.rest = await trio.to_thread.run_sync(self._projects.share, collector.needs())
-            cache.paths = frozenset(collector.paths)
-            cache.inputs = inputs
-        return cache.rest
+                found = self._cache.tracked.get(ref.target) or _Tracked(await reader.tracked_modules(ref.target))
+                self._cache.tracked[ref.target] = found
+                tracked.append(found)
+        return tracked
 
     def _choose_modules(
-        self, project: KnownProject, top: Path, tracked: Mapping[str, Sequence[TrackedModule]]
+        self, name: str, tracked: Sequence[_Tracked], excluded: frozenset[Path]
     ) -> list[TrackedModule]:
         """Return the modules to read in order of priority: first those that the user builds, at all refs."""
-        modules = dict.fromkeys(module for modules in tracked.values() for module in modules)
-        paths = {name: os.path.normcase(top / name) for name in {module.directory for module in modules}}
-        allowed = {name for name in paths if self._is_allowed(project, top, name)}
-        built = {known.real_path for known in self._projects.all()}
+        modules: dict[TrackedModule, TrackedModule] = {}
+        for commit in tracked:  # Commits have most modules in common, and need only one copy of each.
+            commit.modules[:] = [modules.setdefault(module, module) for module in commit.modules]
+        paths = {directory: Path(directory) for directory in {module.directory for module in modules}}
+        allowed = {directory for directory, path in paths.items() if excluded.isdisjoint((path, *path.parents))}
+        built = {checkout.directories_in(tree)[0] for checkout, tree in self._worktrees(name)}
         chosen = [module for module in modules if module.directory in allowed]
-        return sorted(chosen, key=lambda module: paths[module.directory] not in built)[:MAX_MODULES]
+        return sorted(chosen, key=lambda module: (module.directory or ".") not in built)[:MAX_MODULES]
+
+    async def _collect(self, reader: CommitReader, modules: Sequence[TrackedModule], checkout: Checkout) -> _Rest:
+        present = await reader.present_blobs(blob for module in modules for blob in module.blobs)
+        modules = [module for module in modules if present.issuperset(module.blobs)]
+        unordered = hash(frozenset(modules)), checkout.toolchain_key
+        ordered = hash(tuple(modules)), checkout.toolchain_key
+        if (rest := self._cache.rests.get(unordered) or self._cache.rests.get(ordered)) is None:
+            collector = RestCollector(checkout)
+            for start in range(0, len(modules), BATCH_SIZE):
+                await collector.read(reader, modules[start : start + BATCH_SIZE])
+            needs = await trio.to_thread.run_sync(self._projects.share, collector.needs())
+            rest = _Rest(needs, frozenset(collector.paths))
+            # The order changes whenever the user builds another module, and decides what is cut off.
+            self._cache.rests[unordered if len(needs) < MAX_REST else ordered] = rest
+        return rest
 
 
-async def _read_fetched(
-    reader: CommitReader, refs: Sequence[Ref], checkout: Checkout, problems: list[UserError]
-) -> dict[str, tuple[Needs, set[GoLine]]]:
-    top = reader.repository.top
-    root = checkout.root.relative_to(top).as_posix() if checkout.root.is_relative_to(top) else None
-    modules = [path.relative_to(top).as_posix() for path in checkout.modules[reader.repository]]
-    fetched = {}
-    for commit in dict.fromkeys(ref.target for ref in refs):
-        try:
-            files = await reader.go_files(commit, modules, root)
-            if checkout.is_vendored:
-                files = {name: data for name, data in files.items() if not name.endswith(".sum")}
-            fetched[commit] = await trio.to_thread.run_sync(needs_in, files, checkout)
-        except UserError as error:
-            problems.append(error)
-    return fetched
+def _union(lists: Sequence[tuple[Need, ...]]) -> tuple[Need, ...]:
+    return lists[0] if len(lists) == 1 else tuple(dict.fromkeys(chain(*lists)))

@@ -135,6 +135,7 @@ _KNOWN_NAMES: Final = re.compile(
     r"\.json(\.[0-9a-f]{16})?"
     r"|node\.([0-9]+|leaving)|\.?node\.copy(\.[0-9a-f]{16})?|[a-z-]+\.json\.damaged[0-9]*"
     r"|compiled\.sqlite(-journal)?|home|\.gitignore|peer\.port|\.?listen\.port(\.[0-9a-f]{16})?"
+    r"|\.?projects\.journal(\.[0-9a-f]{16})?"
     r"|\.?tokens\.json(\.[0-9a-f]{16}|\.lock)?"
 )
 # Names that file managers, file systems and editors of config.toml leave in any directory.

@@ -91,7 +91,7 @@ async def test_go_lines_of_the_tree_and_of_fetched_commits_survive_a_conflict_an
     await desk.versions()
     (desk.clone / "go.mod").write_text("require (\n<<<<<<< HEAD\n")
     await desk.versions()
-    (project,) = Projects(desk.projects._file.parent, lambda: 0, ProjectLimits()).all()
+    (project,) = Projects(desk.home, lambda: 0, ProjectLimits()).all()
     assert project.problem
     assert (project.go_lines, project.committed.go_lines) == ({("go", "1.23")}, {("go", "1.24.1")})
 
