@@ -304,6 +304,7 @@ class GoSessions:
         else:
             self._used_files.record_tools(session, targets)
         plan = PrefetchPlan(on_fetched=session.stats.record_prefetch, intent=Intent.of(command))
+        session.describes_only_graph = plan.intent.describes_only_graph
         has_go_sum = trio.Event()
         session.prefetch_plan = None if session.is_offline else plan
         session.prefix_search = PrefixSearch(

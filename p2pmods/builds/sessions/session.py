@@ -63,6 +63,7 @@ class Session:
     uses_reserve: bool = False  # its files may use the disk space that the node otherwise leaves free
     client_env: ClientEnvironment | None = None  # has credentials, so this is the only lasting reference to it
     upgrades: Upgrades | None = NO_UPGRADES  # None for a `go get` whose project has not been read
+    describes_only_graph: bool = False  # see `Intent`
     prefetch_plan: PrefetchPlan | None = None
     prefix_search: PrefixSearch | None = None  # set for an identified `go` command
     is_running: Callable[[], bool] | None = None  # reports whether the command is still running; blocks

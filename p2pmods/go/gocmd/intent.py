@@ -23,6 +23,7 @@ class Intent:
     loads_all: bool = True  # the zips of most requirements, rather than those of a few named packages
     describes_all: bool = True  # the `.info` file of every requirement
     describes_used: bool = True  # the `.info` file of each module that provides a package
+    describes_only_graph: bool = False  # no `.info` file but those of the versions that a go.mod requires
     lists_all: bool = False  # the version list of every requirement
     reports_retractions: bool = False  # the version list of each module that provides a package
     queries_versions: bool = False  # versions that go.sum does not list, and so their checksum records
@@ -39,6 +40,8 @@ class Intent:
         names_all = names_tree or not _WHOLE_PROJECT_PATTERNS.isdisjoint(command.targets)
         may_have_queries = name in ("install", "run")
         targets = [target for target in command.targets if is_get or (may_have_queries and "@" in target)]
+        reads_graph = lists_modules or name in ("mod download", "mod why")
+        has_queries = command.upgrades_all or any("@" in target for target in command.targets)
         return cls(
             is_known=True,
             is_repeated=name == "run",
@@ -46,6 +49,7 @@ class Intent:
             loads_all=downloads_all or names_all or name in _WHOLE_PROJECT_COMMANDS,
             describes_all=downloads_all or lists_modules,
             describes_used=not (is_get or is_tidy),
+            describes_only_graph=reads_graph and not has_queries,
             lists_all=command.upgrades_all and names_all,
             reports_retractions=is_get,
             queries_versions=is_get or is_tidy or bool(targets) or (lists_modules and command.upgrades_all),

@@ -346,7 +346,7 @@ class Fetcher:
             from_peers = None if self._peers is None else self._peers.fetcher.explain_miss(key)
             earlier = [error for error in search.errors if error is not remote]
             tried += filter(None, [from_peers, *earlier, remote])  # The last one decides.
-        if key.kind is FileKind.INFO and await self._can_synthesize(request):
+        if key.kind is FileKind.INFO and await self._can_synthesize(request, failure_verdict(tried)):
             return synthesized_info(key)
         advice = self._team_advice(key, request.h1) or self._go_sum_advice(request, tried[-1])
         failure = FetchFailed(str(key), failure_verdict(tried), tried, advice=advice)
@@ -354,7 +354,14 @@ class Fetcher:
             self._failures.add(failure)
         return failure
 
-    async def _can_synthesize(self, request: FetchRequest) -> bool:
+    async def _can_synthesize(self, request: FetchRequest, verdict: FailureVerdict) -> bool:
+        """Return whether an `.info` file without a time may stand in for the real one.
+
+        `go list -m all` requests one for hundreds of versions that go.sum omits. None has to be downloaded for an
+        outage, because the command needs nothing from it but the version.
+        """
+        if request.is_in_graph and verdict is FailureVerdict.UNAVAILABLE:
+            return True
         await self._write_behind.wait_committed({request.key.module.path})
         return self.local_files.has_mod_or_zip(request.key.module, request.h1)
 
@@ -424,7 +431,9 @@ class Fetcher:
         if not isinstance(search.upstream_error, Unresponsive):
             return False
         is_info = key.kind is FileKind.INFO
-        if is_info and (await self._can_synthesize(search.request) or await is_redundant_probe(key.module.path)):
+        if is_info and await self._can_synthesize(search.request, FailureVerdict.UNAVAILABLE):
+            return False
+        if is_info and await is_redundant_probe(key.module.path):
             return False
         context = current_context()
         is_preparing = context.uses_reserve  # as `p2pmods get` is, which also requests files that no build reads

@@ -30,6 +30,7 @@ class FetchRequest:
     cached_only: bool = False  # look only in the store and in Go's module cache
     purpose: FetchPurpose = FetchPurpose.COMMAND
     privacy: PrivacyDecision = field(default_factory=current_decision)
+    is_in_graph: bool = False  # a go.mod requires the version, so the requester is not probing whether it exists
 
     def applied(self) -> AbstractContextManager[None]:
         """Apply the purpose and the privacy decision to this block. A stricter purpose of the caller stays."""
