@@ -45,10 +45,10 @@ def needs_of(project: Project, toolchain: FileKey | None = None) -> Needs:
     if files.is_vendored:
         return Needs.of(GoSum({}), toolchain=toolchain)
     if files.work is None and files.mod_flag != "mod":
-        return Needs.of(project.sums, project.selected, toolchain)
+        return Needs.of(project.needed_sums, project.selected, toolchain)
     # Such a build may load the whole module graph, which may select a higher version than any go.mod requires.
     required = {module.path for module in project.selected}
-    zips = [module for module, has_zip in project.sums.modules if has_zip and module.path in required]
+    zips = [module for module, has_zip in project.needed_sums.modules if has_zip and module.path in required]
     highest = {module.path: module for module in sorted(zips, key=lambda module: sort_key(module.version))}
-    listed, build = Needs.of(project.sums, [*project.selected, *highest.values()], toolchain)
+    listed, build = Needs.of(project.needed_sums, [*project.selected, *highest.values()], toolchain)
     return Needs(listed, tuple(dict.fromkeys([*build, *(need for need in listed if not need.is_zip)])))

@@ -66,7 +66,7 @@ def find_required_files(files: GoFiles, environ: Mapping[str, str]) -> RequiredF
     project = files.read()
     name, file = required_toolchain(files, project.mods, environ)
     check_consistency(project)
-    return RequiredFiles(() if files.is_vendored else tuple(listed_files(project.sums)), name, file)
+    return RequiredFiles(() if files.is_vendored else tuple(listed_files(project.needed_sums)), name, file)
 
 
 def check_consistency(project: Project) -> None:

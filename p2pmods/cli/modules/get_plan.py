@@ -234,7 +234,7 @@ def _add_directory(plan: GetPlan, directory: Path, environ: Mapping[str, str], *
     if files is None:
         raise no_project_error(directory)
     project = files.read()
-    mods, sums, required = project.mods, project.sums, project.required
+    mods, sums, required = project.mods, project.needed_sums, project.required
     if files.sums:
         _add_go_sum(plan, files.sums[0], sums, optional=is_project and bool(mods))
     has_queries = _add_queries(plan, mods)

@@ -24,6 +24,7 @@ from p2pmods.go.gomod.modfile import (
     read_statements,
     unquote,
 )
+from p2pmods.go.gomod.semver import sort_key
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -78,7 +79,11 @@ class GoFiles:
     def read(self, limit: int = MAX_GO_MOD) -> Project:
         """Read and parse the files. Raises UserError if one is unreadable or a go.mod exceeds `limit` bytes."""
         mods = self._read_mods(limit)
-        return Project(self, mods, read_sums(self.sums, mods))
+        sums = read_sums(self.sums, mods)
+        of_modules = [path for path in self.sums if path != Path(f"{self.work}.sum")]
+        if len(of_modules) == len(self.sums):
+            return Project(self, mods, sums, sums)
+        return Project(self, mods, sums, without_stray_zips(sums, read_sums(of_modules, mods), mods))
 
     def _read_mods(self, limit: int) -> list[ModFile]:
         """Return the main modules, each with all the replacements that apply to it (see modload.replacementFrom).
@@ -102,11 +107,15 @@ class GoFiles:
 
 @dataclass(frozen=True, slots=True)
 class Project:
-    """The parsed contents of a project's go.mod and go.sum files."""
+    """The parsed contents of a project's go.mod and go.sum files.
+
+    `needed_sums` are those of the `sums` that building, testing or tidying may read.
+    """
 
     files: GoFiles
     mods: list[ModFile]
     sums: GoSum
+    needed_sums: GoSum
 
     @property
     def required(self) -> list[ModuleVersion]:
@@ -127,7 +136,7 @@ class Project:
         Before Go 1.17, a go.mod lists only some of them, and the `go` command reads every go.mod named in go.sum.
         """
         is_complete = all(mod.is_pruned for mod in self.mods)
-        return self.required if is_complete else [module for module, _ in self.sums.modules]
+        return self.required if is_complete else [module for module, _ in self.needed_sums.modules]
 
     @property
     def directory(self) -> str | None:
@@ -251,6 +260,24 @@ def without_replaced(sums: GoSum, mods: Iterable[ModFile]) -> GoSum:
         return replaced.isdisjoint({(path, None), (path, version)}) or (path, version) in used
 
     return GoSum({name: h1 for name, h1 in sums.hashes.items() if is_needed(*name)}) if replaced else sums
+
+
+def without_stray_zips(sums: GoSum, of_modules: GoSum, mods: Sequence[ModFile]) -> GoSum:
+    """Drop the zips that only go.work.sum lists, unless the workspace may select them in place of a requirement.
+
+    Nothing tidies that file, so it lists every zip that anyone has ever downloaded in the workspace.
+    """
+    required = [module for mod in mods for module in mod.required]
+    if not all(mod.is_pruned for mod in mods):  # Such a go.mod omits indirect requirements.
+        required += [module for module, has_zip in of_modules.modules if has_zip]
+    minimums = dict(sorted((module.path, sort_key(module.version)) for module in required))
+
+    def is_needed(path: str, version: str) -> bool:
+        if version.endswith("/go.mod") or (path, version) in of_modules.hashes:
+            return True
+        return path in minimums and sort_key(version) >= minimums[path]
+
+    return GoSum({name: h1 for name, h1 in sums.hashes.items() if is_needed(*name)})
 
 
 def load_go_sum(data: bytes, name: object) -> GoSum:

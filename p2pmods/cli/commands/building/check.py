@@ -274,7 +274,9 @@ def _check_with_go(files: GoFiles, directory: Path, data: Path) -> BuildVerdict 
         empty = _verdict(_required_files(()), ())
         return replace(empty, builds=False, go_errors=loaded.go_errors, needs_network=proxy.missed_lookup)
     # `go` stops at the first missing go.mod or zip, so use go.sum to find the other required files.
-    located = _locate_files(data, _required_files([*proxy.served, *missing, *listed_files(project.sums)]), files)
+    located = _locate_files(
+        data, _required_files([*proxy.served, *missing, *listed_files(project.needed_sums)]), files
+    )
     states = located.states
     gone = set(map(str, missing)).intersection(states["here"])  # The index may list a file that was deleted by hand.
     states["here"] = [name for name in states["here"] if name not in gone]

@@ -57,6 +57,8 @@ async def _open(node: NodeServices, request: ControlRequest) -> OpenedSession:
         mode = body.build_mode()
         with suppress(UserError):  # It is too large to keep.
             listed = await trio.to_thread.run_sync(Needs.of, pins, await body.modules("selected", default=[]))
+            if node.projects.is_followed:  # `pins` has all of go.work.sum. The follower adds what is needed of it.
+                listed = Needs(listed.build, listed.build)
             await trio.to_thread.run_sync(node.projects.use, body["project"], settings, listed, mode)
     process = body.get("process")
     session = node.sessions.open(
