@@ -80,6 +80,7 @@ def build_control(
         bucket_url=config.bucket,
         cooldown_report=fetch.cooldown.report,
         is_withheld=lambda path: path in ingest.prover.module_cache_paths.withheld,
+        spared=lambda: ingest.prover.spared,
     )
     file_commands = FileCommands(
         store,

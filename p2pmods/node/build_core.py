@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.base.concurrency.deferred_writes import DeferredWrites
 from p2pmods.base.concurrency.foreground import Foreground
+from p2pmods.builds.projects.registry import Projects
 from p2pmods.builds.sessions.session import SessionRegistry
 from p2pmods.config.changed_settings import ChangedSettings
 from p2pmods.config.network_policy import NetworkPolicy
@@ -77,6 +78,7 @@ class CoreParts:
     network: NetworkPolicy
     foreground: Foreground
     swarms: Swarms  # has no meshes until all parts are built
+    projects: Projects
     keeps_projects: bool  # whether the node keeps the files of this machine's projects
     replicates: bool  # whether it exchanges projects with its teams
 
@@ -113,8 +115,10 @@ def build_core(
     is_lasting = not context.is_temporary and not context.environ.get("CI")
     is_off = config.replicate is Replicate.OFF
     has_mesh = config.mesh and config.sumdb is not None
+    keeps_projects = not is_off and (is_lasting or (config.replicate is not None and not context.is_temporary))
     return CoreParts(
-        keeps_projects=not is_off and (is_lasting or (config.replicate is not None and not context.is_temporary)),
+        projects=Projects(config.data, time.time, context.limits.projects, is_followed=keeps_projects),
+        keeps_projects=keeps_projects,
         # A node that has been turned off still withdraws what it has announced.
         replicates=is_lasting and has_mesh and (not is_off or has_catalogs(config.data)),
         key=key,

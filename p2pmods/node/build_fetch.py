@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
-from p2pmods.builds.projects.registry import Projects
 from p2pmods.builds.projects.used_files import UsedFiles
 from p2pmods.config.network_policy import Purpose
 from p2pmods.config.privacy import current_decision
@@ -35,6 +34,7 @@ from p2pmods.proxy.fetch.withdrawals import Withdrawals
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from p2pmods.builds.projects.registry import Projects
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_ingest import IngestParts
@@ -82,8 +82,12 @@ def build_fetch(
 
     local_files = LocalFiles(store, ingest.module_cache, in_memory)
     failures = RecentFailures(time.time)
-    projects = Projects(config.data, time.time, limits.projects, is_followed=core.keeps_projects)
-    is_wanted = (lambda: bool(core.swarms.replicating_teams())) if core.replicates else None
+    projects = core.projects
+
+    def is_sharing() -> bool:
+        return core.replicates and bool(core.swarms.replicating_teams())
+
+    is_wanted = is_sharing if core.keeps_projects else None
     used_files = UsedFiles(config.data, projects, ingest.module_cache, time.time, limits.projects, is_wanted)
     withdrawals = Withdrawals(store, local_files, core.alarms, projects.using)
     projects.on_changed.append(withdrawals.update_alarms)

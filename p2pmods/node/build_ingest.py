@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
+from p2pmods.builds.projects.large_graphs import LargeGraphs
 from p2pmods.node import open_files
 from p2pmods.proxy.ingest.deferred_proofs import DeferredProofs
 from p2pmods.proxy.ingest.ingester import Ingester
@@ -62,6 +63,12 @@ def build_ingest(
     config, store, background, limits = context.config, context.store, context.background, context.limits
     module_cache = ModuleCache(config.module_cache) if config.module_cache else None
     record_roots = [Layout(config.data).sumdb, *([module_cache.download / "sumdb"] if module_cache else [])]
+    large_graphs = LargeGraphs(core.projects)
+
+    def find_spared() -> frozenset[str]:
+        is_alone = core.keeps_projects and not core.swarms.meshes() and not config.writes_to_bucket
+        return large_graphs.names() if is_alone else frozenset()
+
     prover = Prover(
         store,
         sumdb.client,
@@ -71,6 +78,7 @@ def build_ingest(
         privacy=core.privacy,
         record_home=core.swarms.record_home,
         record_directories=[root / sumdb.client.name for root in record_roots],
+        find_spared=find_spared,
         nursery=background,
         limits=limits.proofs,
         pacer=upstream.client.lookup_pacer,

@@ -1,8 +1,9 @@
 """The files that this machine's `go` commands have used recently, which are saved in DATA/used.json.
 
 A working day needs more than the projects' go.sum files list: tools, for example, and the metadata that
-`go list -m all` reads. A central proxy would have those, so the team keeps them too. They are recorded by the
-location of their command, so that they are forgotten if the user makes that repository local or removes it.
+`go list -m all` reads. A central proxy would have those, so the node and its team keep them too. They are recorded
+by the location of their command, so that they are forgotten if the user removes that repository, and no longer
+shared if the user makes it local.
 """
 
 from __future__ import annotations
@@ -54,11 +55,15 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """The real path of a command's directory, or "" if the command was not identified, and its private patterns."""
+    """The real path of a command's directory, or "" if the command was not identified, and its private patterns.
+
+    `is_shared` means that the user had agreed to announce used files when the command ran.
+    """
 
     directory: str = ""
     private: tuple[PrivateLists, ...] = ()
     location: Location = UNKNOWN
+    is_shared: bool = True
 
 
 @lru_cache(256)
@@ -110,17 +115,21 @@ class UsedFiles:
 
     @property
     def is_recording(self) -> bool:
+        return self._is_wanted is not None
+
+    @property
+    def is_sharing(self) -> bool:
         return self._is_wanted is not None and self._is_wanted()
 
     def record_file(self, session: Session | None, result: FetchResult) -> None:
         """Record that a client on this machine has received a file."""
         self.on_served.notify(result)
-        if self._is_wanted is not None:
+        if self.is_recording and (result.key.kind is not FileKind.INFO or self.is_sharing):
             self._served.setdefault(session, {})[result.key] = result.h1
 
     def record_tools(self, session: Session, targets: Iterable[str]) -> None:
         """Record the arguments of `go run` or `go install`, which do not request the files that they have cached."""
-        if self._is_wanted is not None and (tools := [target for target in targets if "@" in target]):
+        if self.is_recording and (tools := [target for target in targets if "@" in target]):
             self._tools[session] = tools, trio.current_time() + TOOL_TIMEOUT
 
     def record_cached_tools(
@@ -132,29 +141,35 @@ class UsedFiles:
         if self.is_recording:
             directory = real_path(command.directory)
             location = read_all([directory], locate, self._limits.directory_timeout).get(directory, UNKNOWN)
-            caller = _interned(Caller(directory, without_goproxy(private), location))
+            caller = _interned(Caller(directory, without_goproxy(private), location, self.is_sharing))
             self._found.extend([(caller, need) for need in needs])
         return needs
 
-    def recent(self) -> list[tuple[Caller, Need]]:
-        """Return the uses that teammates may learn of, the most recent first. Blocks."""
-        return self._recent() if self.is_recording else []
+    def shared(self, is_included: Callable[[Location], bool]) -> list[tuple[Caller, Need]]:
+        """Return the `recent` uses that teammates may learn of, from the locations that `is_included`. Blocks."""
+        uses = self.recent() if self.is_sharing else []
+        return [(caller, need) for caller, need in uses if caller.is_shared and is_included(caller.location)]
 
     async def names(self) -> set[str]:
         """Return the names of the recently used files, including those that were served a moment ago."""
         await self.update()
-        return {need.name for _, need in await trio.to_thread.run_sync(self._recent)}
+        return {need.name for _, need in await trio.to_thread.run_sync(self.recent)}
 
-    def _recent(self) -> list[tuple[Caller, Need]]:
+    def recent(self) -> list[tuple[Caller, Need]]:
+        """Return the uses of the last 30 days, the most recent first. Blocks."""
         days = self._still_valid(self._load(), self._clock())
         return sorted(days, key=lambda use: -days[use])
 
     def _still_valid(self, days: Mapping[tuple[Caller, Need], int], at: float) -> dict[tuple[Caller, Need], int]:
         oldest = _day(at - self._limits.project_ttl)
         exclusions = self._projects.locate_exclusions()
-        callers = {caller for caller, _ in days}
-        allowed = {caller for caller in callers if not exclusions.may_cover(caller.location)}
-        return {use: day for use, day in days.items() if day >= oldest and use[0] in allowed}
+        callers = {}
+        for caller in {caller for caller, _ in days}:
+            if not exclusions.removes(caller.location):
+                is_hidden = exclusions.may_cover(caller.location)
+                callers[caller] = _interned(replace(caller, is_shared=False)) if is_hidden else caller
+        oldest_first = sorted(days.items(), key=lambda item: item[1])  # Two uses may become one.
+        return {(callers[by], need): day for (by, need), day in oldest_first if day >= oldest and by in callers}
 
     async def run(self, foreground: Foreground) -> None:
         """Save what is recorded, until canceled."""
@@ -166,36 +181,41 @@ class UsedFiles:
 
     async def update(self) -> None:
         """Save what has been recorded, and the module graphs of the projects that have been used since."""
-        served, self._served = self._served, {}
+        served = [(self._caller(session), files) for session, files in self._served.items()]
+        self._served = {}
         tools = self._take_finished_tools()
         before, self._seen = self._seen, {project.directory: project for project in self._projects.all()}
         built = [project for name, project in self._seen.items() if before.get(name) is not project]
+        if not self.is_sharing:  # Only teammates have a use for their graphs.
+            built = []
         exclusions, self._exclusions = self._exclusions, self._projects.exclusions
         has_news = served or tools or self._found or built or exclusions is not self._exclusions
         async with self._updating:
             if has_news and self.is_recording:
                 await trio.to_thread.run_sync(self._add, served, tools, built)
 
+    def _caller(self, session: Session | None) -> Caller:
+        if session is None:  # It may have been any project's command, for example in a container.
+            return _interned(Caller(is_shared=self.is_sharing))
+        private = without_goproxy(session.private)
+        return _interned(Caller(session.directory, private, session.location, self.is_sharing))
+
     def _take_finished_tools(self) -> set[tuple[Caller, str]]:
         tools = set[tuple[Caller, str]]()
         for session, (targets, deadline) in list(self._tools.items()):
             if session.has_ended or trio.current_time() >= deadline:
                 del self._tools[session]
-                tools.update((_caller(session), target) for target in targets)
+                tools.update((self._caller(session), target) for target in targets)
         return tools
 
     def _add(
         self,
-        served: Mapping[Session | None, Mapping[FileKey, str | None]],
+        served: Iterable[tuple[Caller, Mapping[FileKey, str | None]]],
         tools: Iterable[tuple[Caller, str]],
         built: Iterable[KnownProject],
     ) -> None:
         today = _day(self._clock())
-        new = {
-            (_caller(session), _need(key, h1)): today
-            for session, files in served.items()
-            for key, h1 in files.items()
-        }
+        new = {(caller, _need(key, h1)): today for caller, files in served for key, h1 in files.items()}
         while self._found:
             new[self._found.popleft()] = today
         if (cache := self._module_cache) is not None:
@@ -204,7 +224,8 @@ class UsedFiles:
                     new |= {(caller, need): today for need in _cached(cache, tool_files(cache, tool))}
             for project in built:
                 caller = _interned(Caller(project.real_path, project.settings.private, project.location))
-                if self._is_first_walk((caller, hash(project.build)), day := _day(project.at)):
+                graph = project.location.repository or project.real_path, hash(project.build)
+                if self._is_first_walk(graph, day := _day(project.at)):
                     new |= {(caller, need): day for need in _graph_of_project(cache, project)}
         days = self._load()
         new = {use: day for use, day in new.items() if day > days.get(use, -1) and len(use[1].name) < MAX_NAME}
@@ -251,12 +272,6 @@ def _day(at: float) -> int:
     return math.floor(at / _DAY)
 
 
-def _caller(session: Session | None) -> Caller:
-    if session is None:  # It may have been any project's command, for example in a container.
-        return _interned(Caller())
-    return _interned(Caller(session.directory, without_goproxy(session.private), session.location))
-
-
 def _need(key: FileKey, h1: str | None) -> Need:
     """Return the file to keep. An `.info` file cannot be verified, so it is kept and copied with its go.mod."""
     return Need(str(FileKey(key.module, FileKind.MOD) if key.kind is FileKind.INFO else key), h1 or "")
@@ -283,7 +298,8 @@ def _to_json(days: Mapping[tuple[Caller, Need], int]) -> list[dict[str, Any]]:
             "directory": caller.directory,
             "private": encode_lists(caller.private),
             "location": caller.location.to_json(),
-            "days": used,
+            "days": used if caller.is_shared else {},
+            "unshared_days": {} if caller.is_shared else used,  # Earlier releases announce all `days`.
         }
         for caller, used in files.items()
     ]
@@ -296,4 +312,6 @@ def _parse(saved: Any) -> dict[tuple[Caller, Need], int]:
             str(item["directory"]), decode_lists(item["private"]), Location.from_json(item.get("location"))
         )
         days.update({(caller, parse_need(line)): int(day) for line, day in item["days"].items()})
+        unshared = replace(caller, is_shared=False)
+        days.update({(unshared, parse_need(line)): int(day) for line, day in item.get("unshared_days", {}).items()})
     return days

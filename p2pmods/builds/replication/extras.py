@@ -29,12 +29,16 @@ class Extras:
     used_files: UsedFiles
     privacy: Privacy
 
-    def used(self, is_included: Callable[[Location], bool] = lambda _: True) -> dict[Need, PrivacyDecision]:
-        """Return the files that `go` commands have used recently. A private one is of no use without its hash."""
+    def used(self, is_included: Callable[[Location], bool] | None = None) -> dict[Need, PrivacyDecision]:
+        """Return the files that `go` commands have used recently. A private one is of no use without its hash.
+
+        With `is_included`, they are for a team, and so only those that the user has agreed to share.
+        """
+        uses = self.used_files.recent() if is_included is None else self.used_files.shared(is_included)
         decide = cache(self.privacy.for_project)
         found: dict[Need, PrivacyDecision] = {}
-        for caller, need in self.used_files.recent():
-            if is_included(caller.location) and (decision := decide(caller.private, need.path)).is_allowed:
+        for caller, need in uses:
+            if (decision := decide(caller.private, need.path)).is_allowed:
                 found.setdefault(need, decision)
         return {need: found[need] for need in found if need.h1 or self.privacy.may_tell_peers(need.path)}
 
@@ -52,9 +56,13 @@ class Extras:
         marked = {project.location.repository for project in projects if SUMDB_OFF_MARK in project.settings.private}
         decide = cache(self.privacy.for_project)
         found: dict[Need, PrivacyDecision] = {}
+        seen = set[tuple[int, bool]]()  # The projects of a repository have the same `rest`.
         for project in self.projects.all():
-            lists = private if project.location.repository in marked else without_mark
-            for need in project.rest if is_included(project.whole_location) else ():
-                if (decision := decide(lists, need.path)).is_allowed:
+            is_marked = project.location.repository in marked
+            if (id(project.rest), is_marked) in seen or not is_included(project.whole_location):
+                continue
+            seen.add((id(project.rest), is_marked))
+            for need in project.rest:
+                if (decision := decide(private if is_marked else without_mark, need.path)).is_allowed:
                     found[need] = decision
         return found

@@ -8,12 +8,15 @@ The toolchains for teammates' projects come next, because often no teammate has 
 The files in `extras.py` come last, and only as far as there is room. Anyone who can push a branch decides what a
 repository needs, so there is also a daily limit on their downloads. Often nobody has built the private versions
 on a bot's branches, so the team is asked for those only when a catalog lists them.
+
+The queue is renewed while downloads are running, so a required file never waits for optional ones.
 """
 
 from __future__ import annotations
 
 import math
 import time
+from collections import deque
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -28,7 +31,6 @@ from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import StoreError
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.go.gomod.paths import is_toolchain
-from p2pmods.go.gomod.semver import sort_key
 from p2pmods.protocol.replication.needs import Need
 from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
@@ -37,6 +39,7 @@ from p2pmods.store.deletion_rule import Demand
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
+    from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.base.problems import Problem
     from p2pmods.builds.projects.inventory import Inventory, KeptFile
     from p2pmods.builds.projects.limits import ProjectLimits
@@ -118,40 +121,86 @@ class Keeper:
         self._was_online = True
         self._limits = limits
         self._overruled_count = 0  # the files that were no longer allowed in their turn; each causes a new plan
+        self._missing: dict[FileKey, _Missing] = {}  # the plan, with the most urgent file first
+        self._planned_wishes: object = None
+        self._planned_state: object = None
+        self._queue: deque[FileKey] = deque()
+        self._in_flight: dict[FileKey, _Missing] = {}
+        self._arrived: set[FileKey] = set()  # since the last time that nothing was in flight
         self._attempts: dict[FileKey, _Attempts] = {}
         self._allowance: dict[Demand, float] = {}  # the bytes that may still be fetched for each kind of extra files
 
     async def run(self) -> None:
         """Fetch missing files until canceled."""
-        state: object = None
-        missing: dict[FileKey, _Missing] = {}
         next_at = -math.inf
-        while True:
-            await trio.sleep_until(next_tick(self._limits.poll_interval))
-            if state != self._state():
-                await self._gate.wait_idle()
-                before = missing
-                with suppress(StoreError):  # The disk check reports it.
-                    current = self._state()
-                    missing = await trio.to_thread.run_sync(self._find_missing)
-                    state = current  # only after a success, so that the next turn tries again
-                self._attempts = {
-                    key: tried for key, tried in self._attempts.items() if missing.get(key) == before[key]
-                }
-                next_at = -math.inf
-            if missing and await self._review_attempts(missing):
-                next_at = -math.inf
-            if (now := trio.current_time()) < next_at:  # A mirror may lack hundreds of files for good.
-                continue
-            times = {key: self._attempts.get(key, _Attempts()).next_at for key in missing}
-            due = [key for key, at in times.items() if at <= now]
-            next_at = min(times.values(), default=math.inf)
-            problem = self._gate.problem(for_others=False) if due else None
-            self.problem = problem if any(missing[key].demand is Demand.OWN for key in due) else None
-            if due and problem is None:
-                await self._fetch_all(missing, iter(due))
-                if self._is_limited():
-                    state = None
+        async with open_tasks() as tasks:
+            while True:
+                await trio.sleep_until(next_tick(self._limits.poll_interval))
+                if self._needs_plan():
+                    with suppress(StoreError):  # The disk check reports it.
+                        await self._plan()
+                    next_at = -math.inf
+                if self._missing and await self._review_attempts(self._missing):
+                    next_at = -math.inf
+                if trio.current_time() >= next_at:  # A mirror may lack hundreds of files for good.
+                    next_at = self._renew_queue()
+                    self._start_queued(tasks)
+
+    def _needs_plan(self) -> bool:
+        if self._in_flight:  # Each download changes the inventory.
+            return self._wishes() != self._planned_wishes
+        return bool(self._arrived) or self._state() != self._planned_state
+
+    async def _plan(self) -> None:
+        """Find the missing files. Raises StoreError."""
+        self._queue.clear()
+        await self._gate.wait_idle()
+        if self._arrived:
+            await self._fetcher.wait_committed()  # The inventory sees only the store.
+        if not self._in_flight:
+            self._arrived.clear()
+        before, wishes, state = self._missing, self._wishes(), self._state()
+        self._missing = await trio.to_thread.run_sync(self._find_missing)
+        self._planned_wishes = wishes
+        self._planned_state = state
+        unchanged = {key for key, item in self._missing.items() if item == before.get(key)}
+        self._attempts = {key: tried for key, tried in self._attempts.items() if key in unchanged}
+
+    def _renew_queue(self) -> float:
+        """Queue the files that are due, and return the earliest time of an attempt."""
+        now = trio.current_time()
+        times = {key: self._attempts.get(key, _Attempts()).next_at for key in self._missing}
+        due = [key for key, at in times.items() if at <= now and key not in self._arrived]
+        problem = self._gate.problem(for_others=False) if due else None
+        self.problem = problem if any(self._missing[key].demand is Demand.OWN for key in due) else None
+        self._queue = deque(key for key in due if key not in self._in_flight and problem is None)
+        return min(times.values(), default=math.inf)
+
+    def _start_queued(self, tasks: Tasks) -> None:
+        """Fill the free slots. The optional files in flight take none from a required one."""
+        while self._queue:
+            item = self._missing[self._queue[0]]
+            rivals = [other for other in self._in_flight.values() if other.is_required or not item.is_required]
+            if len(rivals) >= self._limits.max_own_in_flight:
+                return
+            key = self._queue.popleft()
+            if self._is_wanted(item, self._planned_wishes):
+                self._in_flight[key] = item
+                tasks.start_soon(self._download, tasks, key, self._planned_wishes)
+
+    async def _download(self, tasks: Tasks, key: FileKey, wishes: object) -> None:
+        try:
+            async with self._pacer.turn(unless=partial(self._needs_no_proxy, wishes, key)):
+                await self._fetch_in_turn(key, self._in_flight[key], wishes)
+        except StoreError:  # The disk check reports it.
+            self._queue.clear()
+        finally:
+            del self._in_flight[key]
+        self._start_queued(tasks)
+
+    def _is_wanted(self, item: _Missing, wishes: object) -> bool:
+        """Return whether a download may start. If `wishes` is out of date, other files may be more urgent."""
+        return self.problem is None and self._allowance.get(item.demand, math.inf) > 0 and self._wishes() == wishes
 
     async def _review_attempts(self, missing: dict[FileKey, _Missing]) -> bool:
         """Reschedule the files for which a source may have appeared, and return whether there were any."""
@@ -160,7 +209,7 @@ class Keeper:
         has_news = self._teammates.has_news() and self._gate.problem(for_others=False) is None
         if not has_recovered and not has_news:
             return False
-        temporary = {key: tried for key, tried in self._attempts.items() if tried.is_temporary}
+        temporary = {key: tried for key, tried in self._attempts.items() if tried.is_temporary and key in missing}
         own = {key for key in temporary if missing[key].demand is Demand.OWN}
         found: set[FileKey] = set()
         if has_recovered:
@@ -179,21 +228,6 @@ class Keeper:
 
     def _backoff(self, longest: float) -> Backoff:
         return Backoff(4 * self._limits.poll_interval, longest)
-
-    async def _fetch_all(self, missing: dict[FileKey, _Missing], due: Iterator[FileKey]) -> None:
-        wishes = self._wishes()
-
-        async def work() -> None:
-            with suppress(StoreError):  # The disk check reports it.
-                for key in due:
-                    async with self._pacer.turn(unless=partial(self._needs_no_proxy, wishes, key)):
-                        await self._fetch_in_turn(missing, wishes, key)
-
-        async with open_tasks() as tasks:
-            for _ in range(self._limits.max_own_in_flight):
-                tasks.start_soon(work)
-        if self._allowance:  # The next allowances must count these files, and the inventory sees only the store.
-            await self._fetcher.wait_committed()
 
     def _needs_no_proxy(self, wishes: object, key: FileKey) -> bool:
         if self.problem is not None or self._wishes() != wishes:
@@ -216,29 +250,36 @@ class Keeper:
         The files that an offline build reads come before all others. Zips that go.sum lists only for the tests of
         dependencies come last.
         """
-        missing: dict[Need, bool] = {}  # whether each can wait
-        decisions: dict[Need, PrivacyDecision] = {}
+        missing: dict[Need, PrivacyDecision] = {}
         required = set[Need]()
         kept: dict[Need, KeptFile] = {}
+        seen: dict[object, set[Need]] = {}  # by the private patterns; projects have most files in common
         for project in self._projects.all():
-            needs = [*project.needs(self._projects.platforms), *_infos(project.listed), *_infos(project.fetched)]
+            known = seen.setdefault(project.settings.private, set())
+            needs = set(project.needs(self._projects.platforms)) - known
+            known |= needs
+            needs |= set(_infos(needs))
             found = self._inventory.find(needs)
             kept |= found
-            new = set(needs).difference(found, missing)
-            unused = _unused_paths(project) if new else set()
-            for need in sorted(new, key=lambda need: (need.is_zip, need)):
-                is_wanted = not need.name.endswith(".info") or self._privacy.may_tell_peers(need.path)
-                decisions[need] = self._privacy.for_project(project.settings.private, need.path)
-                if is_wanted and decisions[need].is_allowed and not self._inventory.is_refused(need.name):
-                    missing[need] = need.is_zip and need.path in unused
+            missing |= self._allowed(project, needs.difference(found).difference(missing))
             required |= missing.keys() & project.build
             required |= (missing.keys() & project.fetched).difference(project.listed)
-        in_order = sorted(missing, key=lambda need: (need not in required, missing[need]))
-        own = {need.key: _Missing(need.h1, need in required, decisions[need]) for need in in_order}
+        in_order = sorted(missing, key=lambda need: (need not in required, need not in required and need.is_zip))
+        own = {need.key: _Missing(need.h1, need in required, missing[need]) for need in in_order}
         for need in self._toolchains():
             decision = self._privacy.for_project((), need.path)
             own.setdefault(need.key, _Missing("", True, decision, Demand.KEPT_FOR_TEAM))
         return own | {key: item for key, item in self._find_missing_extras(kept).items() if key not in own}
+
+    def _allowed(self, project: KnownProject, needs: Iterable[Need]) -> dict[Need, PrivacyDecision]:
+        """Return those of a project's `needs` that may be requested, with the zips last."""
+        allowed = {}
+        for need in sorted(needs, key=lambda need: (need.is_zip, need)):
+            is_wanted = not need.name.endswith(".info") or self._privacy.may_tell_peers(need.path)
+            decision = self._privacy.for_project(project.settings.private, need.path)
+            if is_wanted and decision.is_allowed and not self._inventory.is_refused(need.name):
+                allowed[need] = decision
+        return allowed
 
     def _find_missing_extras(self, kept: dict[Need, KeptFile]) -> dict[FileKey, _Missing]:
         """Return the extra files to fetch, and set the allowances. `kept` has the projects' files. Blocks."""
@@ -249,6 +290,9 @@ class Keeper:
             extra = {need: file for need, file in self._inventory.find(needs).items() if need not in kept}
             kept = kept | extra
             new = [need for need in needs if need not in kept and not self._inventory.is_refused(need.name)]
+            if demand is Demand.USED and not self._extras.used_files.is_sharing:
+                # Link what `go` has. Any other file was here once, so someone has deleted it.
+                new = [need for need in new if self._fetcher.local_files.is_held(need.key)]
             if not new:
                 continue
             allowance[demand] = self._budget(demand) - sum(file.size for file in kept.values())
@@ -260,32 +304,28 @@ class Keeper:
         self._allowance = allowance
         return missing
 
-    async def _fetch_in_turn(self, missing: dict[FileKey, _Missing], wishes: object, key: FileKey) -> None:
-        """Fetch one file, unless `wishes` is out of date, in which case others may be more urgent."""
-        demand = missing[key].demand
-
-        def is_wanted() -> bool:
-            return self.problem is None and self._wishes() == wishes and self._allowance.get(demand, math.inf) > 0
-
-        if not is_wanted():
+    async def _fetch_in_turn(self, key: FileKey, item: _Missing, wishes: object) -> None:
+        demand = item.demand
+        if not self._is_wanted(item, wishes):
             return
         problem = await self._gate.wait_turn(for_others=demand is Demand.KEPT_FOR_TEAM)
         if demand is Demand.OWN:
             self.problem = problem
         # Decide again, because a command may have overruled the project's patterns during the wait.
-        privacy = self._privacy.for_project(missing[key].privacy.project_lists, key.module.path)
+        privacy = self._privacy.for_project(item.privacy.project_lists, key.module.path)
         if not privacy.is_allowed:
             self._overruled_count += 1
             return
-        if problem is not None or not is_wanted():
+        if problem is not None or not self._is_wanted(item, wishes):
             return
-        request = FetchRequest(key, missing[key].h1 or None, purpose=FetchPurpose.BACKGROUND, privacy=privacy)
+        request = FetchRequest(key, item.h1 or None, purpose=FetchPurpose.BACKGROUND, privacy=privacy)
         is_temporary = True
         is_unlisted = demand is Demand.REPOSITORY and self._teammates.is_unlisted(key)
         count = self._attempts.get(key, _Attempts()).count + 1
         try:
             with request.applied():
                 size = await self._fetch(request, may_copy=not is_unlisted)
+            self._arrived.add(key)
             if demand in self._allowance:
                 self._allowance[demand] -= size
             # If no source delivers an `.info` file, it is synthesized and not stored.
@@ -297,7 +337,7 @@ class Keeper:
         finally:  # A success counts too, because the file may not reach the store.
             is_soon = is_temporary and (demand is Demand.OWN or self._privacy.may_ask_proxy(key.module.path))
             longest = self._limits.reread_interval if is_soon else self._limits.max_missing_delay
-            is_urgent = is_temporary or missing[key].is_required  # A mirror often has only what builds have read.
+            is_urgent = is_temporary or item.is_required  # A mirror often has only what builds have read.
             delay = self._backoff(longest).delay(count) if is_urgent else longest
             self._attempts[key] = _Attempts(count, trio.current_time() + delay, is_temporary, is_unlisted)
 
@@ -321,20 +361,6 @@ class Keeper:
         return (await self._fetcher.get(request)).size
 
 
-def _unused_paths(project: KnownProject) -> set[str]:
-    """Return the paths that have a zip in the project's go.sum, but that its builds do not read."""
-    return {need.path for need in project.listed if need.is_zip} - {need.path for need in project.build}
-
-
 def _infos(needs: Iterable[Need]) -> Iterator[Need]:
-    """Yield the `.info` files that `go mod download` requests: those of zips and of the newest versions."""
-    versions: dict[str, list[str]] = {}
-    for need in needs:
-        if need.h1:
-            module, _, kind = need.name.rpartition(".")
-            path, _, version = module.rpartition("@")
-            versions.setdefault(path, []).append(version)
-            if kind == "zip":
-                yield Need(f"{module}.info")
-    for path, listed in versions.items():
-        yield Need(f"{path}@{listed[0] if len(set(listed)) == 1 else max(listed, key=sort_key)}.info")
+    """Yield the `.info` files of the zips. `go get -u` needs their times, and all others can be synthesized."""
+    return (Need(f"{need.name.removesuffix('.zip')}.info") for need in needs if need.is_zip and need.h1)

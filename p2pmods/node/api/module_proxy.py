@@ -261,13 +261,14 @@ class ModuleProxyApi:
         plan = (plan or self._prefetcher.sessionless_plan()) if session is None else session.prefetch_plan
         if plan is not None and plan.is_started and self._store.low_space_message() is not None:
             plan.stop()  # A prefetched file would be dropped, and then downloaded a second time.
+        new_request = partial(FetchRequest, key, is_in_graph=session is not None and session.describes_only_graph)
         try:
             if cached_only or plan is None:
                 h1 = session.request_h1(key) if session else None
-                result = await self._fetcher.get(FetchRequest(key, cached_only=cached_only, h1=h1))
+                result = await self._fetcher.get(new_request(cached_only=cached_only, h1=h1))
             else:
                 with self._prefetcher.requesting(plan, key):
-                    result = await self._fetcher.get(FetchRequest(key, h1=plan.request_h1(key)))
+                    result = await self._fetcher.get(new_request(h1=plan.request_h1(key)))
                 self._prefetcher.record_delivery(plan, result)
         except FetchFailed as failure:
             raise (failure if cached_only else await self._version_lists.explain_missing(key, failure)) from None
@@ -325,7 +326,7 @@ class ModuleProxyApi:
         produced it anyway.
         """
         is_cached = result.source in (SourceKind.STORE, SourceKind.MODULE_CACHE)
-        if result.key.kind is not FileKind.INFO or is_cached or not self._used_files.is_recording:
+        if result.key.kind is not FileKind.INFO or is_cached or not self._used_files.is_sharing:
             return
         key = FileKey(result.key.module, FileKind.MOD)
         if self._privacy.owner(key.module.path) is None:

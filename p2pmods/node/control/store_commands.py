@@ -56,6 +56,7 @@ class StoreCommands:
     bucket_url: str | None = None
     cooldown_report: Callable[[ModuleVersion], Awaitable[CooldownReport | None]] = _no_cooldown
     is_withheld: Callable[[str], bool] = lambda _path: False
+    spared: Callable[[], frozenset[str]] = frozenset  # see `Prover.spared`
 
     def __post_init__(self) -> None:
         self._project_threads = trio.CapacityLimiter(64)  # A blocked directory must not use up the store's threads.
@@ -121,7 +122,9 @@ class StoreCommands:
         if not self.is_scanned():
             return None
         try:
-            counts = self.store.counts.unproven_by_path()
+            counts = Counter(self.store.counts.unproven_by_path())
+            if spared := self.spared():  # They are checked against go.sum, and no lookup is pending.
+                counts -= Counter(name.rpartition("@")[0] for name in spared & self.store.file_rows.unproven_mods())
             return sum(
                 count
                 for path, count in counts.items()

@@ -94,6 +94,9 @@ class Prover:
     Concurrent lookups of the same module version are merged. `record_home` returns the version's *home*, the peer
     that indexes that version for the swarm, or None unless that is a nearby peer. The home is asked first for a
     record that no client is waiting for, so that a LAN downloads most records only once.
+
+    `find_spared` blocks, and returns the names of the files that are verified only if someone asks for that. `spared`
+    is its last result.
     """
 
     def __init__(
@@ -110,7 +113,10 @@ class Prover:
         pacer: Pacer,
         record_home: Callable[[ModuleVersion], str | None] = lambda _module: None,
         record_directories: Sequence[Path] = (),
+        find_spared: Callable[[], frozenset[str]] = frozenset,
     ) -> None:
+        self.spared: frozenset[str] = frozenset()
+        self._find_spared = find_spared
         self._limits = limits
         self._pacer = pacer
         self.module_cache_paths = PublicPaths(store, privacy, record_directories)
@@ -167,10 +173,9 @@ class Prover:
         with as_waiting_client():
             return await self.start(module).wait()
 
-    @property
-    def _defers_lookups(self) -> bool:
-        """Whether a download should leave its lookup to the queue."""
-        return self._foreground.is_burst or not self._pacer.has_room
+    def _defers_lookup(self, key: FileKey) -> bool:
+        """Return whether a download should leave its lookup to the queue."""
+        return self._foreground.is_burst or not self._pacer.has_room or str(key) in self.spared
 
     def cached_hashes(self, key: FileKey) -> list[ExpectedHash]:
         """Return the expected hashes of `key` if its proof is cached, without a lookup."""
@@ -192,7 +197,7 @@ class Prover:
             return []
         proof = self._sumdb.cached_proof(key.module)
         urgent = is_required or is_toolchain(key.module.path)
-        if proof is None and (urgent or not self._defers_lookups):
+        if proof is None and (urgent or not self._defers_lookup(key)):
             with (
                 timeout_unless_client_waits(REQUIRED_PROOF_TIMEOUT)
                 if urgent
@@ -211,12 +216,12 @@ class Prover:
     def on_fetch_started(self, key: FileKey) -> None:
         """Record that a download of `key` is starting, and look up its proof in parallel except during a burst."""
         self.record_fetch()
-        if not self._defers_lookups:
+        if not self._defers_lookup(key):
             self._nursery.start_soon(self._start_unless_burst, key)
 
     async def _start_unless_burst(self, key: FileKey) -> None:
         # By now the downloads that started together with this one have been counted too.
-        if not self._defers_lookups and self.needs_proof(key):
+        if not self._defers_lookup(key) and self.needs_proof(key):
             self.start(key.module)
 
     def store_record(self, key: FileKey) -> None:
@@ -413,9 +418,11 @@ class Prover:
         if paths.is_stale:
             await self.wait_idle()
             await trio.to_thread.run_sync(paths.update)
-        return await trio.to_thread.run_sync(
-            self._store.unproven_due, self._limits.batch_size, self._privacy.may_ask_sumdb, paths.public
-        )
+        return await trio.to_thread.run_sync(self._find_due, paths.public)
+
+    def _find_due(self, public: frozenset[str]) -> list[ModuleVersion]:
+        self.spared = self._find_spared()
+        return self._store.unproven_due(self._limits.batch_size, self._privacy.may_ask_sumdb, public, self.spared)
 
     def _has_failed(self, state: _Round) -> bool:
         return state.failures_in_a_row >= self._limits.max_failures

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import random
 
@@ -49,6 +50,9 @@ class Laptop:
         await self.used.update()
 
     def announced(self):
+        return {int(need.name.split(".")[-3]) for _, need in self.used.shared(lambda _: True)}
+
+    def kept(self):
         return {int(need.name.split(".")[-3]) for _, need in self.used.recent()}
 
 
@@ -88,12 +92,25 @@ async def test_repeated_command_writes_nothing_and_no_password_is_saved(tmp_path
     assert laptop.used.recent()[0][0].private[0].hides("corp.example/lib")
 
 
-async def test_nothing_is_recorded_without_consent(tmp_path):
+async def test_use_from_before_the_consent_is_kept_but_never_announced(tmp_path):
     laptop = Laptop(tmp_path)
     laptop.has_consent = False
     await laptop.serve(1, "shop")
     laptop.has_consent = True
-    assert (laptop.announced(), list(tmp_path.glob("*.json"))) == (set(), [])
+    laptop.restart()
+    assert (laptop.announced(), laptop.kept()) == (set(), {1})
+    assert [item["days"] for item in json.loads((tmp_path / used_files.FILE_NAME).read_text())] == [{}]
+
+
+@pytest.mark.parametrize("has_consent", [False, True])
+async def test_local_project_keeps_its_tools_and_a_removed_one_does_not(tmp_path, has_consent):
+    laptop = Laptop(tmp_path)
+    laptop.has_consent = has_consent
+    await laptop.serve(1, "local")
+    await laptop.serve(2, "removed")
+    laptop.projects.add(laptop.path("local"), BuildSettings(), Needs(), is_local=True)
+    laptop.projects.remove(laptop.path("removed"))
+    assert (laptop.announced(), laptop.kept()) == (set(), {1})
 
 
 async def test_oldest_uses_are_forgotten_beyond_the_limit(tmp_path, monkeypatch):

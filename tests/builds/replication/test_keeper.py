@@ -9,9 +9,11 @@ import pytest
 import trio
 
 from p2pmods.base.concurrency.request_context import current_context
+from p2pmods.builds.projects import large_graphs
 from p2pmods.builds.replication.keeper import Keeper
 from p2pmods.config.values import DiskLimit
 from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.sources.upstream.proxy.pacing import Pacer
 from p2pmods.store.limits import StoreLimits
 from p2pmods.testing.upstream_exchange import send
 from simulations import upstream_faults
@@ -229,3 +231,48 @@ async def test_a_projects_patterns_apply_if_a_command_overrules_them_while_its_f
     await wait_kept(node, WIDGET)
     assert [path for path in world.upstream.requests if SECRET.path in path] == [f"/{SECRET.path}/@v/list"]
     assert not has(node, SECRET, "mod")
+
+
+async def add_with_unused(world, node, used, go_sum):
+    files = project_files(world, used)
+    files["go.sum"] += go_sum
+    shop = write_files(world.directory / "shop", files)
+    described = {"project": str(shop), "go_sum": files["go.sum"], "selected": [str(used)]}
+    await node.control("POST", "projects", {"action": "add", **described})
+
+
+async def test_required_files_never_wait_for_optional_ones(world, cluster):
+    world.limits = replace(world.limits, projects=replace(QUICK_RETRIES, max_own_in_flight=1))
+    later = world.publish(ModuleVersion(WIDGET.path, "v1.9.0"))
+    world.publish(), world.publish(GADGET)
+
+    async def hang(_exchange):
+        await trio.sleep_forever()
+
+    async def fail_until_the_optional_zip_hangs(exchange):
+        respond = send if world.request_count("gadget/@v/v1.0.0.zip") else upstream_faults.status(404)
+        await respond(exchange)
+
+    world.upstream.fault("gadget/@v/v1.0.0.zip", hang)
+    world.upstream.fault(".zip", fail_until_the_optional_zip_hangs)
+    node = await cluster.start("ann", replicate="own")
+    await add_with_unused(world, node, WIDGET, project_files(world, GADGET)["go.sum"])
+    await wait_until(lambda: has(node, WIDGET))
+    await add_project(world, node, later, name="other")
+    await wait_until(lambda: has(node, later))
+    assert world.request_count("gadget/@v/v1.0.0.zip") == 1
+
+
+@pytest.mark.parametrize(("has_mesh", "count", "lookups"), [(False, 3, 0), (False, 2, 2), (True, 3, 3)])
+async def test_only_peers_need_the_records_of_a_large_graph(world, cluster, monkeypatch, has_mesh, count, lookups):
+    monkeypatch.setattr(large_graphs, "MAX_SMALL_GRAPH", 2)
+    monkeypatch.setattr(Pacer, "has_room", False)  # as after the first hundred files
+    graph = [world.publish(ModuleVersion(GADGET.path, f"v1.{number}.0")) for number in range(count)]
+    lines = project_files(world, *graph)["go.sum"].splitlines(keepends=True)
+    node = await cluster.start("ann", replicate="own", mesh=has_mesh)
+    await add_with_unused(world, node, world.publish(), "".join(line for line in lines if "/go.mod" in line))
+    await wait_kept(node, WIDGET)
+    await wait_until(lambda: all(has(node, module, "mod") for module in graph))
+    await node.wait_proven()
+    looked_up = [path for path in world.upstream.requests if "/lookup/" in path]
+    assert (len(looked_up), world.request_count(".info")) == (1 + lookups, 1)
