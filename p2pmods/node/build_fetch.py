@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
+from p2pmods.builds.projects.reports import users_of
 from p2pmods.builds.projects.used_files import UsedFiles
 from p2pmods.config.network_policy import Purpose
 from p2pmods.config.privacy import current_decision
@@ -89,7 +90,7 @@ def build_fetch(
 
     is_wanted = is_sharing if core.keeps_projects else None
     used_files = UsedFiles(config.data, projects, ingest.module_cache, time.time, limits.projects, is_wanted)
-    withdrawals = Withdrawals(store, local_files, core.alarms, projects.using)
+    withdrawals = Withdrawals(store, local_files, core.alarms, lambda module: users_of(module, projects.all()))
     projects.on_changed.append(withdrawals.update_alarms)
     block_check = UpstreamBlockCheck(
         store, upstream.client, withdrawals, ingest.prover, background, privacy=core.privacy, limits=limits.policy

@@ -73,6 +73,7 @@ class AlarmFacts(TypedDict, total=False):
     reason: str  # the upstream's response
     at: float
     projects: list[str]  # the directories of local projects that use the version
+    used_by: list[str]  # the same, as a text for each repository
 
 
 class AlarmReport(AlarmSummary):

@@ -125,6 +125,7 @@ class WhyReport(TypedDict):
     compiled: NotRequired[list[CompiledPackage]]
     projects: NotRequired[list[str]]  # the directories of this machine's projects that use it
     resting: NotRequired[list[str]]  # those of the resting projects that last used it
+    used_by: NotRequired[list[str]]  # both, as a text for each repository
     team: NotRequired[TeamUseReport | None]
     vanished: NotRequired[VanishedVersion | None]
 

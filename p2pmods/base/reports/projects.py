@@ -12,10 +12,17 @@ class CopiesReport(TypedDict):
     single: int  # announced files that no other machine has
 
 
-class ProjectReport(TypedDict):
-    """Whether a project can build offline. Older nodes omit the optional keys."""
+class ProjectPlace(TypedDict):
+    """Where a project is. Older nodes omit the optional keys."""
 
     directory: str
+    repository: NotRequired[str]  # a real path that all its worktrees share, or the project's own outside Git
+    path: NotRequired[str]  # the project's real path, relative to `repository` if it is in or beside that
+
+
+class ProjectReport(ProjectPlace):
+    """Whether a project can build offline. Older nodes omit the optional keys."""
+
     at: float
     modules: int
     missing: int  # files; at least 1 if there is a `problem`, so that 0 always means ready
@@ -30,12 +37,26 @@ class ProjectReport(TypedDict):
     copies: CopiesReport | None  # None unless it is announced to a team
 
 
-class RestingProject(TypedDict):
+class RestingProject(ProjectPlace):
     """A project that has not been used for a long time. The node no longer reads it, so its readiness is unknown."""
 
-    directory: str
     at: float
     local: bool
+
+
+class RepositoryReport(TypedDict):
+    """All projects of one repository, which people see as one row."""
+
+    directory: str
+    repository: str
+    state: str  # the first key of `paths`
+    worst: str  # the directory of a project in that state
+    paths: dict[str, list[str]]  # the `path` of each project by its state, the worst first
+    get: list[str]  # the first directories to pass to `p2pmods get`
+    at: float
+    added: bool
+    local: bool
+    copies: CopiesReport | None  # the fewest of any project
 
 
 class VanishedVersion(TypedDict):
@@ -45,6 +66,7 @@ class VanishedVersion(TypedDict):
     version: str
     projects: list[str]  # the directories of this machine's active projects that need it
     resting: list[str]  # those of its resting projects
+    used_by: NotRequired[list[str]]  # both, as a text for each repository
     copies: int  # machines that keep the zip, including this one; Go's module cache does not count
     here: bool  # whether this machine keeps it
 
@@ -73,12 +95,14 @@ class ProjectsReport(TypedDict):
 
     projects: list[ProjectReport]
     resting: NotRequired[list[RestingProject]]
+    repositories: NotRequired[list[RepositoryReport]]
+    removed: NotRequired[list[str]]  # the real paths of the directories and repositories that the user has removed
     replication: NotRequired[ReplicationReport | None]
     unconfirmed: NotRequired[list[str] | None]  # see `Projects.unconfirmed`
 
 
-class ProjectsSummary(TypedDict):
-    """`projects` of `status --json`. The first five keys count projects."""
+class ProjectCounts(TypedDict):
+    """The numbers of projects, or of repositories."""
 
     count: int
     ready: int
@@ -87,9 +111,17 @@ class ProjectsSummary(TypedDict):
     single: int  # those that need a file that no other machine has
     min_copies: int | None  # of any announced project
     min_online: int | None
+    resting: NotRequired[int]  # those that no other key counts
+
+
+class ProjectsSummary(ProjectCounts):
+    """`projects` of `status --json`."""
+
+    by_repository: NotRequired[ProjectCounts]
+    repositories: NotRequired[list[RepositoryReport]]
+    removed: NotRequired[list[str]]
     ready_directories: NotRequired[list[str]]  # most recently used first
     unready_directories: NotRequired[list[str]]  # includes the projects whose needs are unknown
-    resting: NotRequired[int]  # projects that no other key counts
     vanished: NotRequired[VanishedReport]
     replication: ReplicationReport | None
     unconfirmed: NotRequired[list[str] | None]  # see `Projects.unconfirmed`

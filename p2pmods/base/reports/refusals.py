@@ -2,6 +2,8 @@
 
 from typing import NotRequired, TypedDict
 
+from p2pmods.base.reports.projects import ProjectPlace
+
 
 class RefusedVersion(TypedDict):
     """A version that may not be used."""
@@ -11,6 +13,7 @@ class RefusedVersion(TypedDict):
     reason: str
     advice: str
     project: NotRequired[str]  # the directory of a project that takes it from Go's module cache
+    place: NotRequired[ProjectPlace]  # that project's, if the node knows it
 
 
 class RefusalsReport(TypedDict):
@@ -19,3 +22,4 @@ class RefusalsReport(TypedDict):
     refused: list[RefusedVersion]  # among the request's `modules`
     covers: bool  # whether a path that matches the request's `patterns` may have a refused version
     projects: list[str]  # if requested, the directories of the projects whose last build used a refused version
+    in_use: NotRequired[list[RefusedVersion]]  # the versions that each of them selects

@@ -22,7 +22,7 @@ from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Mapping
 
     from p2pmods.config import Config
     from p2pmods.go.gocmd.build_mode import BuildMode
@@ -97,10 +97,9 @@ class GoRoutes:
         values = GoSettings({**self.environ, "GOENV": mode.goenv}).emulate_go_env()
         return replace(mode, module_cache=values["GOMODCACHE"])
 
-    def missing(self, modes: Iterable[BuildMode], needs: Sequence[Need]) -> list[str]:
-        """Return the names of the direct files that Go's cache lacks in one of the `modes`. Blocks."""
-        routes = [self.of(self.repeated(mode)) for mode in modes]
-        return [need.name for need in needs if any(route.lacks(need) for route in routes)]
+    def missing(self, mode: BuildMode, needs: Iterable[Need]) -> set[Need]:
+        """Return the direct files that Go's cache lacks for a build in `mode`. Blocks."""
+        return set(filter(self.of(self.repeated(mode)).lacks, needs))
 
     def _is_node(self, url: str) -> bool:
         if url == WRAPPER_PROXY or self.addresses.matches(url):

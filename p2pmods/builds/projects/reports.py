@@ -8,18 +8,23 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final, Protocol
 
 from p2pmods.base.errors import StoreError
+from p2pmods.base.util.repositories import ACTIVE, describe, repository_rows
+from p2pmods.builds.projects.known_project import UNREAD
 from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
 from p2pmods.protocol.replication.needs import Need
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from p2pmods.base.reports.projects import (
         CopiesReport,
+        ProjectCounts,
+        ProjectPlace,
         ProjectReport,
         ProjectsReport,
         ProjectsSummary,
         ReplicationReport,
+        RepositoryReport,
         RestingProject,
         TeamUseReport,
         VanishedReport,
@@ -31,12 +36,14 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.last_copies import LastCopies
     from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.builds.projects.used_files import UsedFiles
+    from p2pmods.go.gocmd.build_mode import BuildMode
     from p2pmods.go.gomod.module import FileKey, ModuleVersion
     from p2pmods.proxy.fetch.cache_contents import LocalFiles
     from p2pmods.store.store import Store
 
 MAX_MISSING_NAMES: Final = 5  # missing files that a report names for one project
 MAX_VANISHED: Final = 100  # versions that `status` lists
+CHECK_TIMEOUT: Final = 0.5  # seconds to read the changed projects, after which the others count as unknown
 RESTING_TIMEOUT: Final = 0.5  # seconds to find out whether the directory of a resting project still exists
 
 
@@ -72,9 +79,12 @@ class ProjectReports:
         `proxies` are the `local_proxies` of the GOPROXY in the user's shell, which applies to every project.
         """
         reports = [report for report in self._reports(proxies) if report["added"] or report["exists"]]
+        resting = self.resting()
         return {
             "projects": reports,
-            "resting": self.resting(),
+            "resting": resting,
+            "repositories": repository_rows(reports, resting),
+            "removed": self._removed(),
             "replication": self.replication(),
             "unconfirmed": self.projects.unconfirmed(),
         }
@@ -82,31 +92,27 @@ class ProjectReports:
     def summary(self) -> ProjectsSummary:
         """Return `projects` of `status --json`."""
         reports = [report for report in self._reports() if report["exists"]]
-        copies = [report["copies"] for report in reports if report["copies"] is not None]
+        ready = [report["directory"] for report in reports if not report["missing"]]
+        resting = self.resting()
+        rows = repository_rows(reports, resting)
+        active = [row for row in rows if row["state"] in ACTIVE]
         summary: ProjectsSummary = {
-            "count": len(reports),
-            "ready": sum(not report["missing"] for report in reports),
-            "ready_directories": [report["directory"] for report in reports if not report["missing"]],
+            **_counts(reports, len(ready), len(resting)),
+            "by_repository": _counts(active, sum(row["state"] == "ready" for row in rows), len(rows) - len(active)),
+            "repositories": rows,
+            "removed": self._removed(),
+            "ready_directories": ready,
             "unready_directories": [report["directory"] for report in reports if report["missing"]],
-            "announced": len(copies),
-            "partial": sum(item["partial"] for item in copies),
-            "single": sum(item["single"] > 0 for item in copies),
-            "min_copies": min((item["total"] for item in copies), default=None),
-            "min_online": min((item["online"] for item in copies), default=None),
             "replication": self.replication(),
             "unconfirmed": self.projects.unconfirmed(),
-            "resting": len(self.resting()),
         }
         with suppress(StoreError):  # The other keys do not depend on the record of last needs.
             summary["vanished"] = self.vanished()
             del summary["vanished"]["versions"][MAX_VANISHED:]
         return summary
 
-    def resting_users(self, module: ModuleVersion) -> list[str]:
-        """Return the sorted directories of the resting projects whose builds last used `module`."""
-        name = f"{module}.zip"
-        users = (project for project in self.projects.resting() if any(need.name == name for need in project.build))
-        return sorted(project.directory for project in users)
+    def _removed(self) -> list[str]:
+        return sorted({place for item in self.projects.exclusions.items if item.is_removed for place in item.places})
 
     def vanished(self, modules: Iterable[ModuleVersion] | None = None) -> VanishedReport:
         """Return the vanished versions among `modules`, or else among the needed ones. Blocked ones are left out."""
@@ -118,16 +124,17 @@ class ProjectReports:
         needs = [Need(name) for name in sorted(names) if not self.inventory.is_refused(name)]
         if not needs:
             return {"count": 0, "versions": []}
-        active = _users(self.projects.all(), names)
-        resting = _users(self.projects.resting(), names)
+        active = _users(self.projects.all(), names, _on_any_branch)
+        resting = _users(self.projects.resting(), names, _on_any_branch)
         stored = self.store.filter_stored([need.key for need in needs])
         holders = self.last_copies.other_holders(needs)
         versions: list[VanishedVersion] = [
             {
                 "module": need.path,
                 "version": need.key.module.version,
-                "projects": active[need.name],
-                "resting": resting[need.name],
+                "projects": [place["directory"] for place in active[need.name]],
+                "resting": [place["directory"] for place in resting[need.name]],
+                "used_by": used_by(active[need.name], resting[need.name]),
                 "copies": len(holders[need]) + (need.key in stored),
                 "here": need.key in stored,
             }
@@ -147,29 +154,37 @@ class ProjectReports:
 
         self._visitor.visit_all([project.directory for project in projects], visit)
         return [
-            {"directory": project.directory, "at": project.at, "local": project.is_local}
+            {**place_of(project), "at": project.at, "local": project.is_local}
             for project in projects
             if project.directory not in deleted
         ]
 
     def _reports(self, proxies: str = "") -> list[ProjectReport]:
-        self.follower.check_trees()  # A go.sum may have changed a moment ago.
-        projects = self.projects.all()
-        needs = {need for project in projects for need in project.build}
+        unread = self.follower.check_trees(CHECK_TIMEOUT)  # A go.sum may have changed a moment ago.
+        projects = [
+            replace(project, problem=project.problem or UNREAD) if project.directory in unread else project
+            for project in self.projects.all()
+        ]
+        builds = {id(project.build): project.build for project in projects}
+        zip_counts = {key: sum(need.is_zip for need in build) for key, build in builds.items()}
+        needs = set[Need]().union(*builds.values())
         others = {need: need.key for need in needs.difference(self.inventory.find(needs))}
         marks = {need: mark for need, key in others.items() if (mark := self.local_files.refusal(key))}
         absent = self._find_absent(others) | marks.keys()
+        missing_direct = self._find_missing_direct(projects, proxies)
         reports: list[ProjectReport] = []
         for project in projects:
-            direct = self._find_missing_direct(project, proxies)
-            missing = [need.name for need in project.build if need in absent or need.name in direct]
-            refused = [marks[need] for need in project.build if need in marks]
-            has_copy = absent.isdisjoint(project.build) and not project.problem
+            direct = missing_direct[project.directory]
+            is_held = absent.isdisjoint(project.build)
+            doubtful = () if is_held and not direct else project.build
+            missing = [need.name for need in doubtful if need in absent or need in direct]
+            refused = [marks[need] for need in doubtful if need in marks]
+            has_copy = is_held and not project.problem
             reports.append(
                 {
-                    "directory": project.directory,
+                    **place_of(project),
                     "at": project.at,
-                    "modules": sum(need.is_zip for need in project.build),
+                    "modules": zip_counts[id(project.build)],
                     "missing": len(missing) or int(bool(project.problem)),
                     "names": missing[:MAX_MISSING_NAMES],
                     "refused": len(refused),
@@ -197,17 +212,74 @@ class ProjectReports:
             if key not in held or (key in doubtful and not self.local_files.has_usable(key, need.h1 or None))
         }
 
-    def _find_missing_direct(self, project: KnownProject, proxies: str) -> set[str]:
-        if project.problem or project.directory in self.projects.missing:  # Its cache may be on the same disk.
-            return set()
-        modes = [replace(mode, proxies=proxies or mode.proxies) for mode in project.modes]
-        return set(self.routes.missing(modes, project.build))
+    def _find_missing_direct(self, projects: Sequence[KnownProject], proxies: str) -> dict[str, set[Need]]:
+        """Return the direct files that Go's cache lacks, by project. Most projects share a route, and many files."""
+        by_route: dict[tuple[str, ...], tuple[BuildMode, list[KnownProject]]] = {}
+        for project in projects:
+            if project.problem or project.directory in self.projects.missing:  # Its cache may be on the same disk.
+                continue
+            for mode in project.modes:
+                _, users = by_route.setdefault((mode.proxies, *mode.route_variables.values()), (mode, []))
+                users.append(project)
+        found = {project.directory: set[Need]() for project in projects}
+        for mode, users in by_route.values():
+            needs = set[Need]().union(*(project.build for project in users))
+            if lacking := self.routes.missing(replace(mode, proxies=proxies or mode.proxies), needs):
+                for project in users:
+                    found[project.directory] |= lacking.intersection(project.build)
+        return found
 
 
-def _users(projects: Iterable[KnownProject], names: frozenset[str]) -> dict[str, list[str]]:
-    """Return the directories of the projects that need each of the files `names`, on any branch."""
-    users: dict[str, list[str]] = {name: [] for name in names}
+def _counts(items: Sequence[ProjectReport | RepositoryReport], ready: int, resting: int) -> ProjectCounts:
+    copies = [item["copies"] for item in items if item["copies"] is not None]
+    return {
+        "count": len(items),
+        "ready": ready,
+        "announced": len(copies),
+        "partial": sum(item["partial"] for item in copies),
+        "single": sum(item["single"] > 0 for item in copies),
+        "min_copies": min((item["total"] for item in copies), default=None),
+        "min_online": min((item["online"] for item in copies), default=None),
+        "resting": resting,
+    }
+
+
+def place_of(project: KnownProject) -> ProjectPlace:
+    repository = project.repository
+    path = project.real_path or project.directory
+    if path.startswith(repository.rpartition(os.sep)[0] + os.sep):
+        path = os.path.relpath(path, repository)
+    return {"directory": project.directory, "repository": repository, "path": path}
+
+
+def users_of(module: ModuleVersion, projects: Sequence[KnownProject]) -> list[ProjectPlace]:
+    """Return those of `projects` whose builds use `module`, sorted by directory."""
+    name = f"{module}.zip"
+    users = _users(projects, frozenset([name]), lambda project: [project.build])[name]
+    return sorted(users, key=lambda place: place["directory"])
+
+
+def used_by(active: Sequence[ProjectPlace], resting: Sequence[ProjectPlace]) -> list[str]:
+    """Describe the users of a version by repository, with the resting ones last."""
+    repositories = {place["repository"] for place in active}
+    others = [place for place in resting if place["repository"] not in repositories]
+    return [*describe(active), *(f"{text} (resting)" for text in describe(others))]
+
+
+def _on_any_branch(project: KnownProject) -> list[tuple[Need, ...]]:
+    return [project.listed, project.fetched, project.rest]
+
+
+def _users(
+    projects: Sequence[KnownProject], names: frozenset[str], lists: Callable[[KnownProject], list[tuple[Need, ...]]]
+) -> dict[str, list[ProjectPlace]]:
+    """Return the projects that have each of the files `names` in one of their `lists`, which many of them share."""
+    distinct = {id(needs): needs for project in projects for needs in lists(project)}
+    found = {key: [need.name for need in needs if need.name in names] for key, needs in distinct.items()}
+    users: dict[str, list[ProjectPlace]] = {name: [] for name in names}
     for project in projects:
-        for name in names.intersection(need.name for need in (*project.listed, *project.fetched, *project.rest)):
-            users[name].append(project.directory)
+        if needed := {name for needs in lists(project) for name in found[id(needs)]}:
+            place = place_of(project)
+            for name in needed:
+                users[name].append(place)
     return users

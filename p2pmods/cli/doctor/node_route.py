@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import os
 import re
-from pathlib import PurePosixPath
+from collections import defaultdict
+from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError, describe_error, printable
 from p2pmods.base.suggested_commands import suggest
+from p2pmods.builds.projects.location import locate
 from p2pmods.cli.doctor.finding import skipped
 from p2pmods.cli.doctor.project_checks import collect_findings, known_projects
 from p2pmods.cli.installer.go.goprivate import team_patterns
@@ -26,7 +28,6 @@ from p2pmods.node.control.health import Finding, notice
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from pathlib import Path
 
 _CHECK: Final = "private"
 _MAJOR_SUFFIX: Final = re.compile(r"/v[0-9]+$")
@@ -41,7 +42,8 @@ def check_node_route(data: Path) -> list[Finding]:
 def _findings(data: Path, go: GoSettings) -> Iterator[Finding]:
     private = join_patterns(Patterns(go.get("GOPRIVATE")), team_patterns(data))
     direct = Patterns(go.get("GONOPROXY"))
-    used: dict[Path, set[str]] = {}
+    used = defaultdict[Path, set[str]](set)  # by repository
+    reported = defaultdict[Path, set[str]](set)
     for directory in known_projects(data):
         try:
             files = find_go_files(directory, os.environ) if directory.is_dir() else None
@@ -53,9 +55,12 @@ def _findings(data: Path, go: GoSettings) -> Iterator[Finding]:
             continue
         replaced = {item.old_path for mod in project.mods for item in mod.replaces}
         paths = replaced.union(module.path for module in project.selected)
-        used[directory] = {path for path in paths if private.matches(path) and not direct.matches(path)}
-        if affected := replaced & used[directory]:
-            yield _advice(directory, "replaced", affected)
+        paths = {path for path in paths if private.matches(path) and not direct.matches(path)}
+        repository = Path(locate(directory).repository or directory)
+        if affected := (replaced & paths) - reported[repository]:
+            reported[repository] |= affected
+            yield _advice(repository, "replaced", affected)
+        used[repository] |= paths
     nested = _nested(set[str]().union(*used.values()))  # All projects share Go's module cache.
     for directory, paths in used.items():
         if affected := paths & nested:

@@ -85,18 +85,23 @@ class GoModuleCache:
 def refused_in_projects(node: TypedClient, environ: Mapping[str, str]) -> list[RefusedVersion]:
     """Return the refused versions that the current project, or a recent one, takes from Go's module cache.
 
-    The projects are read again, because the node does not see a build that needs no download.
+    Call this after `GET status`, which makes the node check its projects. Those of an older node are read here.
     """
     cache = GoModuleCache(environ)
     projects: dict[Path, Project] = {}
-    for directory in (".", *ask_refusals(node, (), with_projects=True)["projects"]):
+    known = ask_refusals(node, (), with_projects=True)
+    for directory in ["."] if "in_use" in known else [".", *known["projects"]]:
         with suppress(P2pmodsError, OSError):
             if (files := find_go_files(Path(directory), environ)) is not None:
                 projects[files.root.parent] = files.read()
     used = [(root, module) for root, project in projects.items() for module in cache.candidates(project)]
     refused = by_module(ask_refusals(node, {module for _, module in used})) if used else {}
-    return [
-        {**refused[module], "project": str(root)}
+    found: dict[tuple[str, ModuleVersion], RefusedVersion] = {
+        (str(root), module): {**refused[module], "project": str(root)}
         for root, module in used
         if module in refused and cache.supplies(projects[root], module)
-    ]
+    }
+    for item in known.get("in_use", []):
+        if cache.has(module := ModuleVersion(item["module"], item["version"])):
+            found[item["project"], module] = item
+    return list(found.values())

@@ -3,15 +3,24 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import printable
-from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.suggested_commands import command_line, suggest
+from p2pmods.base.util.repositories import MAX_TARGETS, ROOT, describe, paths_text, repository_rows
 from p2pmods.cli.terminal.output import ago, hint_lines, plural, table
 from p2pmods.node.control.health import damaged_project_list
 
 if TYPE_CHECKING:
-    from p2pmods.base.reports.projects import ProjectReport, ProjectsReport, ProjectsSummary, ReplicationReport
+    from p2pmods.base.reports.projects import (
+        ProjectReport,
+        ProjectsReport,
+        ProjectsSummary,
+        ReplicationReport,
+        RepositoryReport,
+    )
+
+_STATE_TEXTS: Final = {"refused": "refused versions", "missing": "files missing", "deleted": "go.mod not found"}
 
 
 def project_lines(report: ProjectsReport, *, is_running: bool, needs_start: bool) -> list[str]:
@@ -23,35 +32,56 @@ def project_lines(report: ProjectsReport, *, is_running: bool, needs_start: bool
     if (unconfirmed := report.get("unconfirmed")) is not None:
         damage = damaged_project_list()
         notes.append(f"{damage.text}.")
-        notes += [f"Not confirmed yet: {printable(directory, 1000)}" for directory in unconfirmed]
+        waiting = describe(item for item in projects if item["directory"] in unconfirmed)
+        notes += [f"Not confirmed yet: {printable(text, 1000)}" for text in waiting]
         notes += hint_lines(damage.advice)
     resting = report.get("resting", [])
     if not projects and not resting:
         advice = f"build a project, or run `{suggest('projects add')}` in its directory" * (unconfirmed is None)
         return ["No projects are known yet.", *notes, *hint_lines(advice)]
-    rows = [
-        (printable(item["directory"], 1000), _readiness(item), _copies(item, is_running=is_running), _use(item))
-        for item in projects
-    ]
-    rows += [
-        (printable(item["directory"], 1000), "resting", "local only" if item["local"] else "-", ago(item["at"]))
-        for item in resting
-    ]
+    repositories = repository_rows(projects, resting)
+    details = {item["directory"]: _readiness(item) for item in projects}
+    rows = []
+    for item in repositories:
+        readiness = details.get(item["worst"], "resting")
+        if list(item["paths"].values()) != [[ROOT]]:
+            if item["state"] in ("unknown", "refused"):
+                notes.append(f"{printable(item['worst'], 1000)}: {readiness.removeprefix('unknown: ')}")
+            readiness = printable(_states_text(item), 1000)
+        rows.append((printable(item["directory"], 1000), readiness, _copies(item, is_running=is_running), _use(item)))
     if resting:
         notes.append(
             "The node downloads nothing for a resting project, and does not check it, until you build it again."
         )
     readable = [item for item in projects if item.get("exists") and not item.get("problem")]
-    is_missing = any(item["missing"] > item.get("refused", 0) for item in readable)
-    advice = f"to download a project's missing files now, run `{suggest('get .')}` in its directory" * is_missing
     if any(item.get("direct", 0) > item.get("refused", 0) for item in readable):
         notes.append(not_restored_note())
     lines = table([("DIRECTORY", "OFFLINE BUILD", "COPIES", "LAST USED"), *rows])
     return [
         *lines,
         *(["", *notes] if notes else []),
-        *hint_lines(advice, start_advice() * needs_start),
+        *hint_lines(_get_advice(repositories), start_advice() * needs_start),
     ]
+
+
+def _states_text(repository: RepositoryReport) -> str:
+    """Name the directories that are not ready. The others are counted only if the whole repository is ready."""
+    parts = []
+    for state, paths in repository["paths"].items():
+        if state != "ready":
+            parts.append(f"{_STATE_TEXTS.get(state, state)} in {paths_text(paths)}")
+        elif not parts:
+            parts.append(f"ready in {len(paths):,} directories" if paths[1:] else f"ready in {paths_text(paths)}")
+    return "; ".join(parts)
+
+
+def _get_advice(repositories: list[RepositoryReport]) -> str:
+    targets = [directory for item in repositories for directory in item["get"]]
+    if not targets:
+        return ""
+    if len(targets) >= MAX_TARGETS or any("`" in item or not item.isprintable() for item in targets):
+        return f"to download the missing files now, run `{suggest('get .')}` in their repository or worktree"
+    return f"to download the missing files now, run `{suggest(command_line('get', *targets))}`"
 
 
 def not_restored_note() -> str:
@@ -77,16 +107,16 @@ def _readiness(project: ProjectReport) -> str:
     return f"{plural(project['missing'], 'file')} missing" if project["missing"] else "ready"
 
 
-def _copies(project: ProjectReport, *, is_running: bool) -> str:
-    if project.get("local"):
+def _copies(repository: RepositoryReport, *, is_running: bool) -> str:
+    if repository["local"]:
         return "local only"
-    if (copies := project["copies"]) is None:
-        return "-" if is_running else "unknown (node stopped)"
+    if (copies := repository["copies"]) is None:
+        return "-" if is_running or repository["state"] == "resting" else "unknown (node stopped)"
     return f"{copies['total']:,} ({copies['online']:,} online){', partly replicated' * copies['partial']}"
 
 
-def _use(project: ProjectReport) -> str:
-    return ago(project["at"]) + " (added by you)" * project.get("added", False)
+def _use(repository: RepositoryReport) -> str:
+    return ago(repository["at"]) + " (added by you)" * repository["added"]
 
 
 def _team_work(replication: ReplicationReport | None) -> list[str]:
@@ -98,18 +128,17 @@ def _team_work(replication: ReplicationReport | None) -> list[str]:
 
 
 def projects_text(summary: ProjectsSummary) -> str:
-    """Return the row of `status`."""
-    count, replication = summary["count"], summary["replication"]
-    resting = summary.get("resting", 0)
+    """Return the row of `status`, in which a repository counts as one project."""
+    counts = summary.get("by_repository", summary)
+    count, replication = counts["count"], summary["replication"]
+    resting = counts.get("resting", 0)
     none = "none in use" if resting else "none known yet"
-    parts = [f"{summary['ready']:,} of {plural(count, 'project')} can build offline" if count else none]
-    if (copies := summary["min_copies"]) is not None and copies > 1:
-        which = (
-            "it" if count == 1 else "each" if summary["announced"] == count else f"{summary['announced']:,} of them"
-        )
-        parts.append(f"the team has {copies:,}{' or more' * (summary['announced'] > 1)} copies of {which}")
-    if summary["partial"]:
-        parts.append(f"{summary['partial']:,} only partly replicated")
+    parts = [f"{counts['ready']:,} of {plural(count, 'project')} can build offline" if count else none]
+    if (copies := counts["min_copies"]) is not None and copies > 1:
+        which = "it" if count == 1 else "each" if counts["announced"] == count else f"{counts['announced']:,} of them"
+        parts.append(f"the team has {copies:,}{' or more' * (counts['announced'] > 1)} copies of {which}")
+    if counts["partial"]:
+        parts.append(f"{counts['partial']:,} only partly replicated")
     if resting:
         parts.append(f"{resting:,}{' more' if count else ''} resting")
     if replication is not None and (not count or replication["skipped"]):

@@ -32,6 +32,7 @@ from p2pmods.cli.terminal.output import (
 )
 from p2pmods.config.team_patterns import subtract_patterns
 from p2pmods.go.gomod.patterns import Patterns
+from p2pmods.node.control.outage import abridged, names_by_readiness
 from p2pmods.node.control.verdict import git_outage_advice, shared_patterns, teams
 
 if TYPE_CHECKING:
@@ -107,7 +108,11 @@ def project_rows(report: StatusReport) -> list[tuple[str, str]]:
         summary["count"] or summary.get("resting") or (summary["replication"] and summary["replication"]["kept"])
     ):
         return []
-    return [("Projects", projects_text(summary))]
+    _, unready = names_by_readiness(summary)
+    is_said = any(line.endswith(abridged(unready)) for line in report["verdict"].get("outage", []))
+    if not unready or is_said:
+        return [("Projects", projects_text(summary))]
+    return labeled("Projects", [projects_text(summary), f"not ready: {abridged(unready)}"])
 
 
 def node_text(report: StatusReport) -> str:

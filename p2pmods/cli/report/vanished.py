@@ -53,7 +53,9 @@ def copies_text(version: VanishedVersion) -> str:
 
 
 def project_names(version: VanishedVersion | WhyReport) -> list[str]:
-    """Return the directories of the projects that need a version, with the resting ones last."""
+    """Return the projects that need a version, with the resting ones last."""
+    if "used_by" in version:
+        return [printable(text, 1000) for text in version["used_by"]]
     active = [printable(directory, 1000) for directory in version.get("projects", [])]
     return [*active, *(f"{printable(directory, 1000)} (resting)" for directory in version.get("resting", []))]
 

@@ -15,6 +15,7 @@ from p2pmods.base.errors import UserError, printable
 from p2pmods.builds.buildcache.report import build_cache_status, who_compiled
 from p2pmods.builds.projects.needs import Needs
 from p2pmods.builds.projects.registry import BuildSettings
+from p2pmods.builds.projects.reports import used_by, users_of
 from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.config.machine_labels import MAX_NAME_LENGTH
 from p2pmods.config.policy.marks import MarkState
@@ -120,15 +121,18 @@ async def _why(node: CommandTarget, request: ControlRequest) -> WhyReport:
     # The cooldown looks the version up in the checksum database.
     cooldown = None if node.commands.is_withheld(module.path) else await node.commands.cooldown_report(module)
     reports = node.commands.projects
-    projects = await trio.to_thread.run_sync(reports.projects.using, module)
+    active = await trio.to_thread.run_sync(lambda: users_of(module, reports.projects.all()))
+    resting = await trio.to_thread.run_sync(users_of, module, reports.projects.resting())
     team = None if reports.team is None else await trio.to_thread.run_sync(reports.team.team_use, module)
     vanished = (await trio.to_thread.run_sync(reports.vanished, [module]))["versions"]
     build = partial(why_report, node.commands.store, module, cooldown, is_needed=bool(team or vanished))
     report = await trio.to_thread.run_sync(build)
     if report is None:
         raise UnknownResource(f"{module} is not in the cache")
-    report["projects"], report["team"] = projects, team
-    report["resting"] = await trio.to_thread.run_sync(reports.resting_users, module)
+    report["projects"] = [place["directory"] for place in active]
+    report["resting"] = [place["directory"] for place in resting]
+    report["used_by"] = used_by(active, resting)
+    report["team"] = team
     report["vanished"] = vanished[0] if vanished else None
     report["private"] = node.commands.is_unverifiable(module.path)
     if compiled := await trio.to_thread.run_sync(who_compiled, node.commands.store.data, str(module)):

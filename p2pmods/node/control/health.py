@@ -19,6 +19,7 @@ from p2pmods.base.errors import UserError, printable, printable_problem
 from p2pmods.base.problems import Code, Problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system import macos
+from p2pmods.base.util.repositories import describe
 from p2pmods.config.changed_settings import restart_problem
 from p2pmods.config.joined_swarms import read_memberships
 from p2pmods.config.machine_labels import short_id
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from p2pmods.base.reports.mesh import SwarmReport
+    from p2pmods.base.reports.projects import ProjectPlace
     from p2pmods.base.reports.status import AttentionItem, SettingsReport, StatusReport
     from p2pmods.config import Config
 
@@ -191,9 +193,14 @@ def _goproxy(report: StatusReport) -> Iterator[Finding]:
 
 
 def _refused_in_use(report: StatusReport) -> Iterator[Finding]:
+    users: dict[tuple[str, str], list[ProjectPlace]] = {}
     for item in report.get("refused_in_use", []):
-        text = f"{item['project']} takes a refused version from Go's module cache: {item['reason']}"
-        yield failed("refused", Problem(text, item["advice"]))
+        place = item.get("place", {"directory": item["project"]})
+        users.setdefault((item["reason"], item["advice"]), []).append(place)
+    for (reason, advice), places in users.items():
+        for name in describe(places):
+            text = f"{name} takes a refused version from Go's module cache: {reason}"
+            yield failed("refused", Problem(text, advice))
 
 
 def _changed_settings(report: StatusReport) -> Iterator[Finding]:
@@ -476,7 +483,7 @@ def _projects(report: StatusReport) -> Iterator[Finding]:
             f"or remove a project with `{suggest('projects remove DIR')}`"
         )
         yield notice("projects", f"files that projects need are not being kept: {replication['problem']}", advice)
-    if count := projects["single"]:
+    if count := projects.get("by_repository", projects)["single"]:
         text = f"{count:,} project{'s need' if count > 1 else ' needs'} modules that no teammate has a copy of yet"
         yield notice("projects", text, f"stay online with a teammate until `{suggest('projects')}` shows two copies")
 

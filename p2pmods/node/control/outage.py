@@ -12,10 +12,12 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import printable
 from p2pmods.base.problems import Code
+from p2pmods.base.util.repositories import UNREADY, with_paths
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from p2pmods.base.reports.projects import ProjectsSummary
     from p2pmods.base.reports.sessions import OldAnswerReport
     from p2pmods.base.reports.status import FailureReport, StatusReport
 
@@ -77,11 +79,23 @@ def _impact_lines(report: StatusReport) -> list[str]:
         return []
     lists = {"Unreachable": hosts}
     if report["go"]["uses_node"] and (projects := report.get("projects")):
-        ready, unready = projects.get("ready_directories", []), projects.get("unready_directories", [])
-        names = _project_names(ready + unready)
-        lists["Can still build"] = [names[directory] for directory in ready]
-        lists["Not ready"] = [names[directory] for directory in unready]
-    return [f"{label}: {_abridged(items)}" for label, items in lists.items() if items]
+        lists["Can still build"], lists["Not ready"] = names_by_readiness(projects)
+    return [f"{label}: {abridged(items)}" for label, items in lists.items() if items]
+
+
+def names_by_readiness(summary: ProjectsSummary) -> tuple[list[str], list[str]]:
+    """Name the ready repositories, and the others with their modules that are not ready."""
+    ready = summary.get("ready_directories", [])
+    unready: dict[str, list[str]] = {directory: [] for directory in summary.get("unready_directories", [])}
+    if rows := summary.get("repositories"):
+        ready = [row["directory"] for row in rows if row["state"] == "ready"]
+        unready = {
+            row["directory"]: [path for state in UNREADY for path in row["paths"].get(state, ())]
+            for row in rows
+            if row["state"] in UNREADY
+        }
+    names = _project_names([*ready, *unready])
+    return [names[item] for item in ready], [with_paths(names[item], paths) for item, paths in unready.items()]
 
 
 def _unreachable_hosts(report: StatusReport) -> list[str]:
@@ -96,6 +110,6 @@ def _project_names(directories: list[str]) -> dict[str, str]:
     return {directory: name if name and counts[name] == 1 else directory for directory, name in names.items()}
 
 
-def _abridged(names: list[str]) -> str:
+def abridged(names: list[str]) -> str:
     shown = ", ".join(map(printable, names[:MAX_NAMES]))
     return f"{shown} and {len(names) - MAX_NAMES:,} more" if len(names) > MAX_NAMES else shown

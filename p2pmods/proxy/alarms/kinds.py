@@ -208,7 +208,7 @@ class WithdrawnVersionAlarm(AlarmKind):
         return read_withdrawal(context.store, alarm.evidence)
 
     def summary(self, name: str, facts: AlarmFacts) -> str | None:
-        return describe_withdrawal(self._state, name, facts["projects"]) if facts else None
+        return describe_withdrawal(self._state, name, facts["used_by"]) if facts else None
 
     def advice(self, facts: AlarmFacts) -> str:
         if self._state is MarkState.BLOCKED:
@@ -268,6 +268,7 @@ def read_withdrawal(store: Store, evidence: str | None) -> AlarmFacts | None:
             "reason": str(saved["reason"]),
             "at": float(saved["at"]),
             "projects": projects,
+            "used_by": list(map(str, saved.get("used_by", projects))),
         }
     except (ValueError, KeyError, TypeError, RecursionError):
         return None

@@ -16,6 +16,7 @@ import structlog
 
 from p2pmods.base.errors import StoreError
 from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.base.util.repositories import describe
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.proxy.alarms.kinds import (
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from pathlib import Path
 
+    from p2pmods.base.reports.projects import ProjectPlace
     from p2pmods.config.policy.marks import Mark
     from p2pmods.protocol.buildcache import AttestationConflict
     from p2pmods.sources.sumdb_client.interface import DatabaseAlarm
@@ -206,12 +208,14 @@ class Alarms:
         text = f"conflicting build results for {compiled.package} in {compiled.module}: {details}"
         self._raise(build_conflict_id(*(attestation.node for attestation in both)), text, evidence)
 
-    def withdrawn(self, mark: Mark, projects: list[str]) -> None:
-        """Raise an alarm because the upstream has withdrawn or blocked a version that `projects` use.
+    def withdrawn(self, mark: Mark, users: list[ProjectPlace]) -> None:
+        """Raise an alarm because the upstream has withdrawn or blocked a version that the projects `users` need.
 
         The alarm is raised again only if a new project is affected.
         """
         alarm_id, module, evidence = mark_alarm_id(mark), str(mark.module), None
+        projects = [place["directory"] for place in users]
+        used_by = describe(users)
         facts: dict[str, Any] = {"module": module, "reason": mark.reason, "projects": projects}
         with self._withdrawal_lock:
             try:
@@ -219,12 +223,12 @@ class Alarms:
                 before = None if existing is None else read_withdrawal(self._store, existing.evidence)
                 if before is not None and before["at"] == mark.at and set(projects) <= set(before["projects"]):
                     return
-                blobs = {WITHDRAWAL_FILE: json.dumps({**facts, "at": mark.at}, indent=1).encode()}
+                blobs = {WITHDRAWAL_FILE: json.dumps({**facts, "used_by": used_by, "at": mark.at}, indent=1).encode()}
                 evidence = self._store.alarms.save_conflict(module, {}, blobs)
             except StoreError as error:
                 log.warning("failed to save the evidence of an alarm", module=module, error=str(error))
             log.error("the upstream has blocked a version; it is no longer served", state=mark.state.value, **facts)
-            self._raise(alarm_id, f"{describe_withdrawal(mark.state, module, projects)} ({mark.reason})", evidence)
+            self._raise(alarm_id, f"{describe_withdrawal(mark.state, module, used_by)} ({mark.reason})", evidence)
 
     def reinstated(self, mark: Mark) -> None:
         """Clear the alarm for a version that the upstream serves again. Raises StoreError."""

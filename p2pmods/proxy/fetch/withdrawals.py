@@ -21,6 +21,7 @@ from p2pmods.sources.upstream.errors import MalwareRefusal
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from p2pmods.base.reports.projects import ProjectPlace
     from p2pmods.config.policy.marks import Mark
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.proxy.alarms.raising import Alarms
@@ -44,7 +45,7 @@ class Withdrawals:
     """Marks refused versions in the store and raises their alarms.
 
     `on_withdrawn` receives the version and the IDs of the peers that sent its files. `projects_using` returns the
-    directories of the projects that use a version.
+    projects that use a version.
     """
 
     def __init__(
@@ -52,7 +53,7 @@ class Withdrawals:
         store: Store,
         local_files: LocalFiles,
         alarms: Alarms,
-        projects_using: Callable[[ModuleVersion], list[str]],
+        projects_using: Callable[[ModuleVersion], list[ProjectPlace]],
     ) -> None:
         self._store = store
         self._local_files = local_files

@@ -258,7 +258,7 @@ async def test_dashboard_shows_resting_projects_and_many_vanished_versions(
         node.node.store.vanished.add(f"{module}.zip" for module in modules)
         await open_page(page, node)
         await in_thread(page.wait_text, "300 versions", "#vanished-summary")
-        assert f"{modules[0]}\tshop (resting)\tno known copy" in page.text("#vanished")
+        assert f"{modules[0]}\t{tmp_path / 'shop'} (resting)\tno known copy" in page.text("#vanished")
         assert page.run("return document.querySelectorAll('#vanished tbody tr').length") == 100
         assert "shop\tresting" in page.text("#projects")
         assert page.text("#projects-summary") == ""

@@ -11,10 +11,12 @@ import click
 
 from p2pmods.base.errors import P2pmodsError, UserError, printable
 from p2pmods.base.suggested_commands import setup_hint, suggest
+from p2pmods.base.util.repositories import group
 from p2pmods.builds.projects.required_files import no_project_error
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.node_or_disk import NodeTooOld, connect_to_node
 from p2pmods.cli.client.settings_and_store import NoStore, data_directory, load_settings
+from p2pmods.cli.go.current_project import not_kept_lines, project_at
 from p2pmods.cli.go.shell_route import shell_mode, shell_proxies, shell_routes
 from p2pmods.cli.options import complete_files, data_option, has_subcommand, json_option
 from p2pmods.cli.report.projects import project_lines
@@ -25,7 +27,7 @@ from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gocmd.settings import GoSettings
 
 if TYPE_CHECKING:
-    from p2pmods.base.reports.projects import ProjectsReport
+    from p2pmods.base.reports.projects import ProjectPlace, ProjectsReport
     from p2pmods.go.gocmd.project import GoFiles
 
 
@@ -52,7 +54,8 @@ def show(data: Path | None, *, as_json: bool) -> None:
         echo_json(report)
         return
     is_running = find_node(directory) is not None
-    for line in project_lines(report, is_running=is_running, needs_start=not is_running and _uses_node(directory)):
+    lines = project_lines(report, is_running=is_running, needs_start=not is_running and _uses_node(directory))
+    for line in (*lines, *not_kept_lines(report, is_running=is_running)):
         echo(line)
 
 
@@ -105,14 +108,17 @@ def remove(directory: Path, data: Path | None) -> None:
     """
     root = Path(os.path.abspath(directory))  # noqa: PTH100  # It must not follow symbolic links.
     with connect_to_node(data_directory(data)) as node:
-        before = _directories(node.get("projects"))
-        roots = [root]
-        if str(root) not in before and root.is_dir():
-            roots = [_find(build).directory for build in _builds(root)]
+        before = _places(node.get("projects"))
+        if str(root) in before:
+            roots = [root]
+        elif members := group(before.values()).get(str(root)):  # A repository need not have a go.mod at its top.
+            roots = [Path(members[0]["directory"])]
+        else:
+            roots = [_find(build).directory for build in _builds(root)] if root.is_dir() else [root]
         responses = [node.post("projects", {"action": "remove", "project": str(item)}) for item in roots]
-        after = _directories(node.get("projects"))
+        after = _places(node.get("projects"))
     root = roots[-1]
-    for other in sorted(before - after - {str(root)}):
+    for other in sorted(group(place for name, place in before.items() if name not in after).keys() - {str(root)}):
         echo(f"Removed {printable(other, 1000)}.")
     shown = printable(str(root), 1000)
     if not responses[-1]["removed"] and not root.is_dir():
@@ -120,9 +126,8 @@ def remove(directory: Path, data: Path | None) -> None:
     echo(f"Removed {shown}. It stays removed until you run `{suggest('projects add')}` there.")
 
 
-def _directories(report: ProjectsReport) -> set[str]:
-    active = {project["directory"] for project in report["projects"]}
-    return active | {project["directory"] for project in report.get("resting", [])}
+def _places(report: ProjectsReport) -> dict[str, ProjectPlace]:
+    return {place["directory"]: place for place in (*report["projects"], *report.get("resting", []))}
 
 
 def record_use(directory: Path, data: Path) -> None:
@@ -134,12 +139,16 @@ def record_use(directory: Path, data: Path) -> None:
 
 
 def _builds(directory: Path) -> list[GoCommand]:
-    """Return the plain build in `directory`, and one of its module alone if its workspace is somewhere else."""
+    """Return the plain build in `directory`, and one of its module alone if its workspace is somewhere else.
+
+    A module that its workspace does not use can only be built alone.
+    """
     plain = plain_build(directory)
     alone = GoCommand(plain.directory, ["build"], {**os.environ, "GOWORK": "off"})
     files = _find(plain)
+    is_unused = project_at(plain.directory) != files.directory
     is_outside = files.work is not None and not directory.resolve().is_relative_to(files.directory.resolve())
-    return [plain, alone] if is_outside and alone.find_files() else [plain]
+    return [plain, alone] if (is_unused or is_outside) and alone.find_files() else [plain]
 
 
 def _find(build: GoCommand) -> GoFiles:
@@ -159,7 +168,7 @@ def _request(build: GoCommand, data: Path) -> dict[str, Any]:
     private = load_private({"data": str(data)}, os.environ)
     return {
         "project": str(files.directory),
-        "go_sum": "" if files.is_vendored else bytes(project.sums).decode(),
+        "go_sum": "" if files.is_vendored else bytes(project.needed_sums).decode(),
         "selected": list(map(str, project.selected)),
         "private": [lists.to_json() for lists in private],
         "closed": ",".join(str(lists.private) for lists in private if lists.is_explicit),

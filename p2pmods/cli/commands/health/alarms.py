@@ -167,7 +167,7 @@ def format_alarm(alarm: AlarmReport, data: Path) -> list[str]:
         rows += [row for signature in facts["signed"] for row in _signature_rows(signature)]
     elif "projects" in facts:
         rows.append(("Upstream response", printable(facts["reason"], 2000)))
-        rows += [("Used by", printable(project, 1000)) for project in facts["projects"]]
+        rows += [("Used by", printable(project, 1000)) for project in facts.get("used_by", facts["projects"])]
     elif "results" in facts:
         rows.append(("Package", f"{printable(facts['package'], 500)} in {printable(facts['module'], 500)}"))
         rows += [

@@ -21,6 +21,7 @@ from p2pmods.cli.doctor.build_files import check_build_files
 from p2pmods.cli.doctor.private_route import check_private_route
 from p2pmods.cli.doctor.running_programs import check_group, check_open_programs
 from p2pmods.cli.doctor.wsl import nat_problem
+from p2pmods.cli.go.current_project import not_kept_lines
 from p2pmods.cli.go.refused_versions import refused_in_projects
 from p2pmods.cli.installer.service import lingering
 from p2pmods.cli.installer.service.activation import held_address, start_hint
@@ -131,6 +132,8 @@ def _print_status(report: StatusReport, directory: Path, *, as_json: bool, verbo
     else:
         lines = summary_lines(shown, advice)
     lines += _rule_hints(report, directory)
+    if "projects" in report:
+        lines += not_kept_lines(report["projects"], is_running=report["api"] is not None)
     for line in (*lines, *_stopped_docker_lines(report, directory), *_hint_to_agree(report, directory)):
         echo(line)
 

@@ -3,7 +3,9 @@
 
 import { $, ago, command, count, drawAnswer, el, fill, shellQuote, table, withCode } from "./format.js";
 
-const MAX_NAMED_PROJECTS = 3; // for each vanished version
+const MAX_NAMED_PROJECTS = 3; // in one list
+const STATE_TEXTS = { refused: "refused versions", missing: "files missing", deleted: "go.mod not found" };
+const UNREADY = ["unknown", "refused", "missing"];
 
 const baseName = (directory) => directory.split(/[\\/]/).pop();
 
@@ -14,36 +16,56 @@ function copiesText({ copies, local }) {
   return `${total}${copies.partial ? ", partly replicated" : ""}`;
 }
 
-/** Say whether a project can build offline and, if not, why and what to run. */
-function readiness({ directory, modules, missing, refused = 0, refusal, problem }, hint) {
-  if (!missing) return el("span.in", `ready, ${count(modules, "module")}`);
-  const absent = missing - refused; // `get` cannot download a refused file
-  const path = !problem && absent ? shellQuote(directory) : null;
+function firstFew(names) {
+  const more = names.length - MAX_NAMED_PROJECTS;
+  const shown = names.slice(0, MAX_NAMED_PROJECTS).join(", ");
+  return more > 0 ? `${shown} and ${more} more` : shown;
+}
+
+/** Say whether a project can build offline and, if not, why. */
+function readiness({ modules, missing, refused = 0, refusal, problem }) {
+  if (!missing) return [el("span.in", `ready, ${count(modules, "module")}`)];
+  const absent = missing - refused;
   return [
     el("span.out", problem ? `unknown: ${problem}` : refusal || `${count(absent, "file")} missing`),
     refusal && absent ? el("span.line", `${count(absent, "other file")} missing`) : null,
-    path ? command(hint(`get ${path}`)) : null,
   ];
 }
 
+/** Say which directories of a repository cannot build offline. `worst` is the report of the first one. */
+function repositoryReadiness({ state, paths, at }, worst) {
+  if (state === "resting") return [el("span.soft", `resting, last used ${ago(at)}`)];
+  if (Object.values(paths).join() === ".") return readiness(worst);
+  const text = (name) => {
+    if (name === "ready" && paths.ready.length > 1) return `ready in ${paths.ready.length} directories`;
+    return `${STATE_TEXTS[name] ?? name} in ${firstFew(paths[name].map((path) => (path === "." ? "the root" : path)))}`;
+  };
+  const others = Object.keys(paths).filter((name) => name !== state && name !== "ready");
+  const details = [worst.problem || worst.refusal, ...others.map(text)].filter(Boolean);
+  return [el(state === "ready" ? "span.in" : "span.out", text(state)), ...details.map((line) => el("span.line", line))];
+}
+
 export function drawProjects(report, hint) {
-  const projects = report.projects.filter(({ exists }) => exists).sort((a, b) => !a.missing - !b.missing);
-  const unready = projects.filter(({ missing }) => missing).length;
-  const answer = `${projects.length - unready} of ${count(projects.length, "project")} can build offline.`;
-  drawAnswer("projects-summary", !unready, projects.length ? answer : "");
-  const row = (project, state) => [
-    baseName(project.directory),
-    state,
-    copiesText(project) || "–",
-    el("span.soft", { title: project.directory }, project.directory),
-  ];
+  const inState = (...states) => report.repositories.filter(({ state }) => states.includes(state));
+  const unready = inState(...UNREADY);
+  const ready = inState("ready");
+  const total = unready.length + ready.length;
+  const answer = `${ready.length} of ${count(total, "project")} can build offline.`;
+  drawAnswer("projects-summary", !unready.length, total ? answer : "");
+  const row = (repository) => {
+    const worst = report.projects.find(({ directory }) => directory === repository.worst);
+    const targets = repository.get.map(shellQuote).filter(Boolean).join(" ");
+    return [
+      baseName(repository.directory),
+      [...repositoryReadiness(repository, worst), targets ? command(hint(`get ${targets}`)) : null],
+      copiesText(repository) || "–",
+      el("span.soft", { title: repository.directory }, repository.directory),
+    ];
+  };
   const none = ["No projects yet. Build one, or run this in its directory:", command(hint("projects add"))];
   const head = ["Project", "Offline build", "Copies", "Directory"];
-  const rows = () => [
-    ...projects.map((project) => row(project, readiness(project, hint))),
-    ...report.resting.map((project) => row(project, el("span.soft", `resting, last used ${ago(project.at)}`))),
-  ];
-  fill("projects", [projects, report.resting], () => table(head, rows(), none));
+  const rows = [...unready, ...ready, ...inState("resting")];
+  fill("projects", [report.projects, rows], () => table(head, rows.map(row), none));
 }
 
 export function keptText({ copies, here }) {
@@ -53,12 +75,7 @@ export function keptText({ copies, here }) {
   return copies === 1 ? `${total}, only on this machine` : total;
 }
 
-function usersText({ projects, resting }) {
-  const names = [...projects.map(baseName), ...resting.map((directory) => `${baseName(directory)} (resting)`)];
-  const more = names.length - MAX_NAMED_PROJECTS;
-  const shown = names.slice(0, MAX_NAMED_PROJECTS).join(", ");
-  return more > 0 ? `${shown} and ${more} more` : shown || "a teammate's or former project";
-}
+const usersText = (version) => firstFew(version.used_by) || "a teammate's or former project";
 
 export function drawVanished(report, hint) {
   $("vanished").parentElement.hidden = !report?.count;
