@@ -51,3 +51,15 @@ async def test_old_duplicates_are_linked_once_builds_are_over(tmp_path):
         await wait_until(lambda: saved.samefile(stored.path))
         nursery.cancel_scope.cancel()
     store.close()
+
+
+@pytest.mark.limits(maintenance=QUICK)
+async def test_zip_is_shared_with_the_cache_of_a_command_that_has_no_project(world):
+    world.publish()
+    other = world.directory / "other"
+    async with world.node(module_cache=str(world.directory / "default")) as client:
+        session = await client.control("POST", "sessions", {"environ": {"GOMODCACHE": str(other)}})
+        await client.file(WIDGET, "zip")
+        [saved] = fill_module_cache(world, other).rglob("*.zip")
+        await client.control("DELETE", f"sessions/{session['token']}")
+        await wait_until(lambda: saved.stat().st_nlink == 2)
