@@ -220,4 +220,5 @@ class CleanReport(TypedDict):
     projects: TrafficReport  # needed by this machine's projects
     team: TrafficReport  # needed by teammates' projects
     irreplaceable: TrafficReport  # needed by no project, but perhaps not available again
+    linked: NotRequired[TrafficReport]  # shared with Go's module cache, so deleting them would free nothing
     offline: bool  # whether the upstream is off or known to be unreachable
