@@ -88,6 +88,11 @@ class KnownProject:
         }
 
     @property
+    def needs_key(self) -> object:
+        """A cheap key that existing projects share only if they have the same `needs` and settings."""
+        return id(self.listed), id(self.build), id(self.fetched), self.is_local, self.settings
+
+    @property
     def whole_location(self) -> Location:
         """The location of all its needs. Those from commits are read later than those of the working tree."""
         if self.committed.location == self.location or not (self.fetched or self.rest):
@@ -108,8 +113,7 @@ def distinct(projects: Iterable[KnownProject]) -> list[KnownProject]:
     """Return the first of all projects that have the same `needs` and settings, as those of worktrees do."""
     found: dict[object, KnownProject] = {}
     for project in projects:
-        lists = id(project.listed), id(project.build), id(project.fetched)
-        found.setdefault((lists, project.is_local, project.settings), project)
+        found.setdefault(project.needs_key, project)
     return list(found.values())
 
 

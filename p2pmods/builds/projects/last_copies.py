@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import math
 import threading
+import time
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 import structlog
@@ -13,6 +16,7 @@ from p2pmods.base.concurrency.backoff import FailureLog
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import StoreError, describe_error
 from p2pmods.base.system.state_files import BrokenFile, DamagedFile, read_json
+from p2pmods.builds.projects.known_project import distinct
 from p2pmods.builds.projects.last_needs import MERGED, PUBLISHED, Entry, LastNeeds, Owner, Sighting, State
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.protocol.replication.needs import MAX_NAME, Need
@@ -29,6 +33,7 @@ if TYPE_CHECKING:
 FILE_NAME: Final = "last-needs.json"
 MAX_FILE_SIZE: Final = 512 << 20  # bytes; room for a team that has used up its quota
 OWN_PUBLISHED: Final = Owner("", "", PUBLISHED)
+_POLLS_PER_SAVE: Final = 12  # while only the projects in sight change, which are saved elsewhere too
 
 log = structlog.get_logger()
 
@@ -72,25 +77,42 @@ class LastCopies:
         self._lock = threading.Lock()
         self._record: LastNeeds | None = None
         self._saved: LastNeeds | None = None
+        self._saved_at = -math.inf
+        self._save_interval = 0.0
         self._save_log = FailureLog("failed to save what the projects need; will retry")
 
     async def run(self, foreground: Foreground, interval: float) -> None:
         """Record each change of this machine's projects, before they can be forgotten. Runs until canceled."""
         recorded = None
-        while True:
-            await trio.sleep_until(next_tick(interval))
-            if recorded != self._projects.version:
-                await foreground.wait_idle()
-                recorded = self._projects.version
-                with suppress(StoreError):  # Eviction reports it.
-                    await trio.to_thread.run_sync(self.record)
+        self._save_interval = _POLLS_PER_SAVE * interval
+        try:
+            while True:
+                await trio.sleep_until(next_tick(interval))
+                if recorded != self._projects.version or self._is_save_due():
+                    await foreground.wait_idle()
+                    recorded = self._projects.version
+                    with suppress(StoreError):  # Eviction reports it.
+                        await trio.to_thread.run_sync(self.record)
+        finally:
+            with self._lock:
+                self._save_interval = 0.0
+                if self._record is not None and self._is_save_due():
+                    self._save(self._record)
+
+    def _is_save_due(self) -> bool:
+        record, saved = self._record, self._saved
+        if not self._saves or record is None or record is saved:
+            return False
+        if saved is None or time.monotonic() >= self._saved_at + self._save_interval:
+            return True
+        return record.out_of_sight != saved.out_of_sight
 
     def record(self) -> LastNeeds:
         """Return the record, including all that the node can see now."""
         with self._lock:
             before = self._record or self._read()
             self._record = before.after(self._look(), self._inventory.find)
-            if self._saves and self._record is not self._saved:
+            if self._is_save_due():
                 self._save(self._record)
             return self._record
 
@@ -105,8 +127,13 @@ class LastCopies:
     def interest(self, team_demand: Mapping[str, Demand]) -> Interest:
         """Return what the deletion rule must know about the projects. `team_demand` is `Plan.demand`."""
         projects, record = self._projects.all(), self.record()
-        own = {need.name: Demand.OWN for project in projects for need in project.needs(self._projects.platforms)}
-        rest = {need.name: Demand.REPOSITORY for project in projects for need in project.rest}
+        own = {
+            need.name: Demand.OWN
+            for project in distinct(projects)
+            for need in project.needs(self._projects.platforms)
+        }
+        rests = {id(project.rest): project.rest for project in projects}
+        rest = {need.name: Demand.REPOSITORY for needs in rests.values() for need in needs}
         return Interest({**rest, **team_demand, **own}, record.names, frozenset(record.former))
 
     def irreplaceable(self, needs: Iterable[Need]) -> dict[Need, KeptFile]:
@@ -157,8 +184,9 @@ class LastCopies:
         return sighting
 
     def _read(self) -> LastNeeds:
+        parse = partial(LastNeeds.from_json, share=self._projects.share)
         try:
-            self._saved = read_json(self._store.data / FILE_NAME, MAX_FILE_SIZE, LastNeeds.from_json) or LastNeeds()
+            self._saved = read_json(self._store.data / FILE_NAME, MAX_FILE_SIZE, parse) or LastNeeds()
         except DamagedFile as error:
             log.warning("all cached modules now count as needed by a project", reason=str(error))
             return self._everything()
@@ -173,6 +201,7 @@ class LastCopies:
         return LastNeeds({Owner("", "", MERGED): Entry(_encodable(needs), State.WITHDRAWN)})
 
     def _save(self, record: LastNeeds) -> None:
+        self._saved_at = time.monotonic()
         try:
             write_private_json(self._store.data / FILE_NAME, record.to_json())
         except OSError as error:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from enum import StrEnum
-from functools import cached_property
+from functools import cache, cached_property
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from p2pmods.protocol.replication.needs import Need, decode_numbers, encode_needs, encode_numbers, parse_need
@@ -99,20 +99,28 @@ class LastNeeds:
         former = dict.fromkeys((*self.former, *(need.name for need in dropped if need.is_zip)))
         return LastNeeds(entries, tuple(former)[-MAX_FORMER:])
 
+    @property
+    def out_of_sight(self) -> dict[Owner, Entry]:
+        """The entries that another sighting might not bring back."""
+        entries = self.entries.items()
+        return {
+            owner: entry for owner, entry in entries if entry.state is not State.SEEN or owner.project == PUBLISHED
+        }
+
     def to_json(self) -> dict[str, Any]:
         lists: dict[tuple[Need, ...], int] = {}  # Many projects have the same needs.
-        entries = [
-            [*owner, entry.state, lists.setdefault(entry.needs, len(lists))] for owner, entry in self.entries.items()
-        ]
+        distinct = {id(entry.needs): entry.needs for entry in self.entries.values()}
+        indexes = {key: lists.setdefault(needs, len(lists)) for key, needs in distinct.items()}
+        entries = [[*owner, entry.state, indexes[id(entry.needs)]] for owner, entry in self.entries.items()]
         numbers: dict[Need, int] = {}
         encoded = [encode_numbers(needs, numbers) for needs in lists]
         return {"entries": entries, "lists": encoded, "needs": encode_needs(numbers), "former": self.former}
 
     @classmethod
-    def from_json(cls, saved: Any) -> LastNeeds:
+    def from_json(cls, saved: Any, share: Callable[[tuple[Need, ...]], tuple[Need, ...]] = tuple) -> LastNeeds:
         """Decode a result of `to_json`. Other input raises one of the errors that `read_json` expects."""
         table = list(map(parse_need, saved["needs"]))
-        lists = [decode_numbers(numbers, table) for numbers in saved["lists"]]
+        lists = [share(decode_numbers(numbers, table)) for numbers in saved["lists"]]
         entries = {}
         for team, member, project, state, number in saved["entries"]:
             if team and len(bytes.fromhex(member).hex()) != len(ANY_MEMBER):
@@ -124,27 +132,37 @@ class LastNeeds:
 def _replace_seen(entries: dict[Owner, Entry], sighting: Sighting, find_kept: FindKept) -> list[Need]:
     """Record the projects that are in sight, and return the kept files that they have moved on from."""
     dropped: list[Need] = []
+
+    def replacement(old: tuple[Need, ...], needs: tuple[Need, ...], owner: Owner) -> Entry:
+        names = {need.name for need in needs}
+        if not (unlisted := [need for need in old if need.name not in names]):
+            return Entry(needs)
+        if owner in sighting.incomplete:
+            return Entry((*needs, *unlisted))
+        if owner.project == PUBLISHED:  # Nobody moves on from a published version, so its member has lost it.
+            return Entry((*needs, *(need._replace(size=0) for need in find_kept(unlisted))))
+        dropped.extend(find_kept(unlisted))
+        return Entry(needs)
+
+    replacements: dict[object, Entry] = {}  # The projects of a repository change alike.
     for owner, needs in sighting.needs.items():
         old = entries.get(owner)
-        entries[owner] = Entry(needs)
-        if old is None or old.needs == needs:
+        if old is None or old.needs is needs:
+            entries[owner] = Entry(needs)
             continue
-        names = {need.name for need in needs}
-        unlisted = [need for need in old.needs if need.name not in names]
-        if owner in sighting.incomplete:
-            entries[owner] = Entry((*needs, *unlisted))
-        elif owner.project == PUBLISHED:  # Nobody moves on from a published version, so its member has lost it.
-            entries[owner] = Entry((*needs, *(need._replace(size=0) for need in find_kept(unlisted))))
-        else:
-            dropped += find_kept(unlisted)
+        key = id(old.needs), id(needs), owner in sighting.incomplete, owner.project == PUBLISHED
+        if key not in replacements:
+            replacements[key] = Entry(needs) if old.needs == needs else replacement(old.needs, needs, owner)
+        entries[owner] = replacements[key]
     return dropped
 
 
 def _retire_missing(entries: dict[Owner, Entry], sighting: Sighting, find_kept: FindKept) -> None:
+    kept_of = cache(lambda needs: tuple(find_kept(needs)))
     for owner, (needs, state) in entries.items():
         if owner.team not in sighting.teams or owner in sighting.needs or state is State.WITHDRAWN:
             continue
-        kept = tuple(find_kept(needs)) if state is State.SEEN else needs
+        kept = kept_of(needs) if state is State.SEEN else needs
         was_unlisted = (owner.team, owner.member) in sighting.expired and owner.project != INHERITED
         is_withdrawn = (sighting.is_present(owner) or was_unlisted) and owner.project != PUBLISHED
         entries[owner] = Entry(kept, State.WITHDRAWN if is_withdrawn else State.ABSENT)
@@ -170,9 +188,9 @@ def _inherit(entries: dict[Owner, Entry], sighting: Sighting, find_kept: FindKep
 def _merge_oldest(entries: dict[Owner, Entry]) -> None:
     retired = [owner for owner, entry in entries.items() if entry.state is not State.SEEN and entry.needs]
     separate = [owner for owner in retired if owner.member != ANY_MEMBER]
-    for owner in separate[:-MAX_RETIRED]:
-        needs, state = entries.pop(owner)
-        _add(entries, Owner(owner.team, ANY_MEMBER, f"{MERGED} {state}"), needs, state)
+    oldest = [(owner.team, entries.pop(owner)) for owner in separate[:-MAX_RETIRED]]
+    for team, (needs, state) in dict.fromkeys(oldest):
+        _add(entries, Owner(team, ANY_MEMBER, f"{MERGED} {state}"), needs, state)
 
 
 def _add(entries: dict[Owner, Entry], owner: Owner, needs: Iterable[Need], state: State) -> None:

@@ -35,12 +35,14 @@ class Audience:
         self._owner = cache(self._find_owner)
         self._owners: dict[str, set[str | None]] = defaultdict(set)  # by repository, or by directory outside one
         self._read = set[str]()  # the repositories whose committed modules are known
+        committed = set[tuple[str, frozenset[str]]]()
         for project in projects.known():
             location = project.whole_location
             self._owners[location.repository or project.real_path].update(map(self._owner, location.modules))
-            for repository, modules in project.committed.modules.items():
-                self._owners[repository].update(map(self._owner, modules))
-                self._read.add(repository)
+            committed.update(project.committed.modules.items())
+        for repository, modules in committed:
+            self._owners[repository].update(map(self._owner, modules))
+            self._read.add(repository)
 
     def includes(self, team: str, location: Location) -> bool:
         """Return whether the team with this name may learn of needs from `location`."""

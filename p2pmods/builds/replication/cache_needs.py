@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from functools import cache
 from typing import TYPE_CHECKING
 
 from p2pmods.builds.projects.follower import NOT_RESPONDING
@@ -47,18 +48,26 @@ class CacheNeeds:
     listed: set[Need] = field(default_factory=set)
     in_trees: dict[str, set[str]] = field(default_factory=dict)
     targets: set[str] = field(default_factory=set)
+    _included: dict[object, set[str]] = field(default_factory=dict)
 
     def include(self, project: KnownProject, no_proxy: Patterns) -> None:
         """Add the project's working tree, and the fetched upstream of its current branch. Blocks."""
+        key = project.needs_key, id(project.committed.incoming), bool(project.problem), no_proxy
+        if key not in self._included:  # Worktrees have the same files.
+            self._included[key] = self._include_lists(project, no_proxy)
+        if no_proxy:
+            self.in_trees.setdefault(project.directory, set()).update(self._included[key])
+
+    def _include_lists(self, project: KnownProject, no_proxy: Patterns) -> set[str]:
+        """Return the names of the private files in the working tree."""
         self.listed.update(project.listed, project.committed.incoming)
         if not no_proxy:
-            return
+            return set()
         self.patterns.add(no_proxy)
-        in_tree = self.in_trees.setdefault(project.directory, set())
-        in_tree.update(need.name for need in project.listed if no_proxy.matches(need.path))
         if not project.problem:  # With a problem, the needs include lines that go.sum no longer has.
             for needs in {project.listed, project.committed.incoming}:
                 self.include_files(needs, no_proxy, project.settings.private)
+        return {need.name for need in project.listed if no_proxy.matches(need.path)}
 
     def include_files(self, needs: Sequence[Need], no_proxy: Patterns, private: tuple[PrivateLists, ...]) -> None:
         """Add the `needs` of one go.sum or tool. Blocks."""
@@ -81,16 +90,19 @@ class CacheNeeds:
 def find_cache_needs(projects: Projects, routes: GoRoutes, default_cache: Path) -> dict[Path, CacheNeeds]:
     """Return the needs for `default_cache`, and for the caches that the projects were built with. Blocks."""
     found = {default_cache: CacheNeeds(ModuleCache(default_cache), {routes.of(BuildMode()).no_proxy})}
+    route_of = cache(lambda mode, _module_cache: routes.of(routes.repeated(mode)))  # Equal modes may differ in it.
     for project in projects.all():
         if project.directory in projects.missing or project.problem == NOT_RESPONDING:
             continue
-        taken = [routes.of(routes.repeated(mode)) for mode in project.modes]
+        taken = [route_of(mode, mode.module_cache) for mode in project.modes]
         targets = {(route.cache.directory, route.no_proxy) for route in taken}
         # A mode has only the cache of its last command, which may have been an exception.
         targets |= {(default_cache, route.no_proxy) for route in taken}
         for directory, no_proxy in targets:
             if directory.is_absolute():
-                found.setdefault(directory, CacheNeeds(ModuleCache(directory))).include(project, no_proxy)
+                if directory not in found:
+                    found[directory] = CacheNeeds(ModuleCache(directory))
+                found[directory].include(project, no_proxy)
     return found
 
 

@@ -8,13 +8,22 @@ from functools import cache, cached_property, partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from p2pmods.builds.projects.known_project import distinct
 from p2pmods.builds.projects.last_copies import OWN_PUBLISHED
 from p2pmods.builds.replication.audience import Audience
+from p2pmods.builds.replication.bundles import Bundle, fit
 from p2pmods.builds.replication.team_needs import member_name, needs_to_pass_on, select_irreplaceable, sets_to_pass_on
 from p2pmods.go.gocmd.toolchain_selection import may_cause_switch
-from p2pmods.protocol.replication.catalogs import TEAM_QUOTA, ProjectSet, disk_space, keepers, within_quota
+from p2pmods.protocol.replication.catalogs import (
+    MEMBER_QUOTA,
+    TEAM_QUOTA,
+    ProjectSet,
+    disk_space,
+    keepers,
+    within_quota,
+)
 from p2pmods.protocol.replication.go_lines import encode_go_lines
-from p2pmods.protocol.replication.messages import PUBLISHED, REPOSITORIES, USED, passed_on_for
+from p2pmods.protocol.replication.messages import MAX_SETS, PUBLISHED, REPOSITORIES, USED, passed_on_for
 from p2pmods.protocol.replication.needs import MAX_NEEDS, Need
 from p2pmods.protocol.replication.placement import Candidate, choose, split
 from p2pmods.store.deletion_rule import Demand
@@ -38,6 +47,9 @@ if TYPE_CHECKING:
 
 # How much a teammate's set matters, by its ID. Any other set is a project.
 _DEMANDS: Final = {PUBLISHED: Demand.USED, USED: Demand.USED, REPOSITORIES: Demand.REPOSITORY}
+# The room in a catalog that the active projects leave to the extra sets and the resting projects.
+_RESERVED_SETS: Final = 16
+_RESERVED_FILES: Final = 3 * MAX_NEEDS
 
 
 class Role(NamedTuple):
@@ -175,9 +187,9 @@ class Planner:
         plan = Plan()
         if any(team.role.announces for team in teams) and self.projects.locate_exclusions().may_cover_any:
             self.follower.check_trees()  # This may show that a project belongs to an excluded repository.
-        projects = [(project, project.needs(self.projects.platforms)) for project in self.projects.all()]
+        projects = self.projects.all()
         wanted: dict[Demand, Collection[Need]] = {
-            Demand.OWN: list({need for _, needs in projects for need in needs}),
+            Demand.OWN: set[Need]().union(*(item.needs(self.projects.platforms) for item in distinct(projects))),
             Demand.USED: self.extras.used(),
             Demand.REPOSITORY: self.extras.of_repositories(),
         }
@@ -201,24 +213,31 @@ class Planner:
         self,
         plan: Plan,
         team: TeamView,
-        projects: Sequence[tuple[KnownProject, Sequence[Need]]],
+        projects: Sequence[KnownProject],
         audience: Audience,
         own: Mapping[Need, KeptFile],
         record: LastNeeds,
     ) -> dict[bytes, ProjectSet]:
         entry_for = cache(partial(self._entry, team, own))
         is_included = cache(partial(audience.includes, team.name))
-        shared = [(project, needs) for project, needs in projects if is_included(project.whole_location)]
+        shared = [project for project in projects if is_included(project.whole_location)]
         extras = {USED: self.extras.used(is_included), REPOSITORIES: self.extras.of_repositories(is_included)}
         sets = self._irreplaceable_sets(team, record)
-        partial_ids = set()
-        for project, needs in shared:
-            decide = cache(partial(self.privacy.for_project, project.settings.private))
-            entries = {need: entry for need in needs if (entry := entry_for(need)) and decide(need.path).is_allowed}
-            go_lines = filter(may_cause_switch, sorted(project.go_lines | project.committed.go_lines))
-            sets[project.id] = ProjectSet.of([*entries.values(), *encode_go_lines(go_lines)])
+        decide = cache(self.privacy.for_project)
+        files: dict[object, frozenset[Need]] = {}
+        partial_keys = set()
+        for project in distinct(shared):
+            needs, private = project.needs(self.projects.platforms), project.settings.private
+            entries = {
+                need: entry for need in needs if (entry := entry_for(need)) and decide(private, need.path).is_allowed
+            }
+            files[project.needs_key] = frozenset(entries.values())
             if not all(need in entries and entries[need].size for need in project.build):
-                partial_ids.add(project.id)
+                partial_keys.add(project.needs_key)
+        max_sets, max_files = _room_after(sets)
+        separate = [self._bundle(project, files[project.needs_key]) for project in shared]
+        bundles = fit(separate, max_sets - _RESERVED_SETS, max_files - _RESERVED_FILES)
+        sets |= _sets_of(bundles)
         # Even in a large team, these sets must leave the team's quota to the projects.
         max_files = min(MAX_NEEDS, TEAM_QUOTA[1] // (2 * len({*team.members, team.node})))
         for name, extra in extras.items():
@@ -228,9 +247,15 @@ class Planner:
             new = (entry for entry in map(entry_for, extra) if entry and entry.size and entry not in named)
             sets[name] = ProjectSet.of(islice(new, max_files))
         resting = [project for project in self.projects.resting() if is_included(project.whole_location)]
-        sets = within_quota(sets | self._resting_sets(team, resting))
-        self._count_copies(plan, team, [project for project, _ in shared], sets, partial_ids)
+        sets = within_quota(sets | _sets_of(fit(self._resting_bundles(team, resting), *_room_after(sets))))
+        by_project = {name: sets[item.ids[0]] for item in bundles if item.ids[0] in sets for name in item.ids}
+        self._count_copies(plan, team, shared, by_project, files, partial_keys)
         return sets
+
+    def _bundle(self, project: KnownProject, files: frozenset[Need]) -> Bundle:
+        go_lines = frozenset(filter(may_cause_switch, project.go_lines | project.committed.go_lines))
+        is_missing = project.directory in self.projects.missing  # Deleted worktrees must not enlarge the others' set.
+        return Bundle((project.id,), (project.repository, is_missing), files, go_lines)
 
     def _count_copies(
         self,
@@ -238,10 +263,13 @@ class Planner:
         team: TeamView,
         projects: Sequence[KnownProject],
         sets: Mapping[bytes, ProjectSet],
-        partial_ids: set[bytes],
+        files: Mapping[object, frozenset[Need]],
+        partial_keys: set[object],
     ) -> None:
+        """`sets` are keyed by the ID of each project in them, and `files` and `partial_keys` by `needs_key`."""
         others = {prefix: rest for prefix, nodes in team.holders.items() if (rest := nodes - {team.node})}
         elsewhere = {need.name for item in team.sets.values() if item.prefix in others for need in item.needs}
+        single = {key: sum(need.size > 0 and need.name not in elsewhere for need in files[key]) for key in files}
         for project in projects:
             if project.build:
                 found = sets.get(project.id)
@@ -251,8 +279,8 @@ class Planner:
                     project.go_lines,
                     online=len(nodes & team.online),
                     total=len(nodes),
-                    is_partial=found is None or project.id in partial_ids,
-                    single=sum(need.size > 0 and need.name not in elsewhere for need in found.needs) if found else 0,
+                    is_partial=found is None or project.needs_key in partial_keys,
+                    single=single[project.needs_key] if found else 0,
                 )
                 best = plan.copies.get(project.directory, copies)
                 plan.copies[project.directory] = max(best, copies, key=lambda item: (not item.is_partial, item.total))
@@ -294,20 +322,22 @@ class Planner:
         found = self.inventory.find(allowed)
         return [entry for need in allowed if (entry := self._entry(team, found, need))]
 
-    def _resting_sets(self, team: TeamView, projects: Sequence[KnownProject]) -> dict[bytes, ProjectSet]:
-        """Return the sets of resting projects. Only irreplaceable files have a size, so nobody copies the others."""
-        rests = self.last_copies.irreplaceable({need for project in projects for need in project.rest})
-        found = rests | self.inventory.find({need for project in projects for need in project.needs()})
+    def _resting_bundles(self, team: TeamView, projects: Sequence[KnownProject]) -> list[Bundle]:
+        """Return the files of resting projects. Only irreplaceable ones have a size, so nobody copies the others."""
+        rests = {id(project.rest): project.rest for project in projects}
+        kept = self.last_copies.irreplaceable(set[Need]().union(*rests.values()))
+        kept_rests = {key: [need for need in rest if need in kept] for key, rest in rests.items()}
+        found = kept | self.inventory.find({need for project in distinct(projects) for need in project.needs()})
         entry_for = cache(partial(self._entry, team, found))
         decide = cache(self.privacy.for_project)
-        sets = {}
-        for project in projects:
-            needs = islice((*project.needs(), *(need for need in project.rest if need in rests)), MAX_NEEDS)
+        files = {}
+        for key, project in {(item.needs_key, id(item.rest)): item for item in projects}.items():
+            needs = islice((*project.needs(), *kept_rests[id(project.rest)]), MAX_NEEDS)
             allowed = (need for need in needs if decide(project.settings.private, need.path).is_allowed)
             entries = list(filter(None, map(entry_for, allowed)))
             offered = set(select_irreplaceable(entries, self.store.vanished.names()))
-            sets[project.id] = ProjectSet.of(need if need in offered else need._replace(size=0) for need in entries)
-        return sets
+            files[key] = frozenset(need if need in offered else need._replace(size=0) for need in entries)
+        return [Bundle((item.id,), item.repository, files[item.needs_key, id(item.rest)]) for item in projects]
 
     # Teammates' sets
 
@@ -403,6 +433,16 @@ class Planner:
             team.role.announces and team.is_team_module(path) if need.h1 else self.privacy.may_tell_peers(path)
         )
         return need.size > 0 and is_allowed and not self.inventory.is_refused(need.name)
+
+
+def _room_after(sets: Mapping[bytes, ProjectSet]) -> tuple[int, int]:
+    """Return the numbers of sets and of files that a catalog with `sets` can still take."""
+    return MAX_SETS - len(sets), MEMBER_QUOTA[0] - sum(len(item.needs) for item in sets.values())
+
+
+def _sets_of(bundles: Iterable[Bundle]) -> dict[bytes, ProjectSet]:
+    set_of = cache(lambda files, go_lines: ProjectSet.of([*files, *encode_go_lines(sorted(go_lines))]))
+    return {item.ids[0]: set_of(item.files, item.go_lines) for item in bundles}
 
 
 def _choose(
