@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.working_tree import Parsed, WorkingTree
 
 NOT_RESPONDING: Final = "its directory is not responding"
+MAX_UNHURRIED_TREES: Final = 10  # So few changed trees are read despite a timeout, such as one that was just edited.
 _TIME_RESOLUTION: Final = 2 * 10**9  # nanoseconds; the coarsest modification times, those of FAT
 
 log = structlog.get_logger()
@@ -170,7 +171,9 @@ class Follower:
             self._projects.locate_exclusions()
             self._projects.restore_modes()
             changed = self._find_changed(trusts_saved=timeout is not None)
-            wait = -1 if timeout is None else max(deadline - time.monotonic(), 0)
+            if len(changed) <= MAX_UNHURRIED_TREES:
+                deadline = math.inf
+            wait = -1 if deadline == math.inf else max(deadline - time.monotonic(), 0)
             if changed and self._reading_trees.acquire(timeout=wait):
                 try:
                     self._read_trees(changed, deadline)
