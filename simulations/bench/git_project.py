@@ -13,9 +13,12 @@ if TYPE_CHECKING:
 _SETTINGS: Final = ("-c", "user.name=bench", "-c", "user.email=bench@example.com")
 
 
-def git(directory: Path, *arguments: str) -> None:
+def git(directory: Path, *arguments: str, check: bool = True) -> str:
+    """Run Git without the user's settings, and return its output."""
     environ = {**os.environ, "GIT_CONFIG_GLOBAL": os.devnull}
-    subprocess.run(["git", *_SETTINGS, *arguments], cwd=directory, env=environ, check=True, capture_output=True)
+    command = ["git", *_SETTINGS, "-c", "core.quotePath=false", *arguments]
+    done = subprocess.run(command, cwd=directory, env=environ, check=check, capture_output=True)
+    return done.stdout.decode(errors="replace").strip()
 
 
 def commit_release(repository: Path, release: Path) -> None:

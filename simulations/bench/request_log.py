@@ -17,6 +17,7 @@ class Event:
     kind: str
     path: str = ""
     status: str = ""
+    size: int = 0  # of the response body
 
     @property
     def is_request(self) -> bool:
@@ -24,5 +25,11 @@ class Event:
 
 
 def read_events(log: Path) -> list[Event]:
-    lines = map(str.split, log.read_text().splitlines())
-    return [Event(float(time), *fields[:3]) for time, _, *fields in lines]
+    return [_parse_event(*line.split()) for line in log.read_text().splitlines()]
+
+
+def _parse_event(time: str, _client: str, kind: str, *response: str) -> Event:
+    if kind != "DONE":
+        return Event(float(time), kind, "".join(response))
+    path, status, size, _start = response
+    return Event(float(time), kind, path, status, int(size))

@@ -55,8 +55,8 @@ def workload_mirror(workspace: Workspace, workload: Workload, proxy: Proxy, cach
     return directory
 
 
-class _Copier:
-    """Fills a module cache in `scratch` from `proxy`, and turns it into a mirror."""
+class CacheFiller:
+    """The base of classes that fill the module cache in the GOPATH `scratch` from `proxy`, for a mirror."""
 
     def __init__(self, workspace: Workspace, proxy: Proxy, scratch: Path) -> None:
         self._workspace = workspace
@@ -65,6 +65,41 @@ class _Copier:
         self._environ = workspace.environ(
             proxy, GOPROXY=proxy.goproxy.removesuffix(",direct"), GOPATH=str(scratch), GOMODCACHE=""
         )
+
+    def _freeze_tree_head(self) -> None:
+        """Give every record the final tree head, so that the tiles are complete for any order of lookups."""
+        for database in (self._files / "sumdb").iterdir():
+            head = (self._scratch / "pkg/sumdb" / database.name / "latest").read_bytes()
+            (database / "latest").write_bytes(head)
+            for lookup in (database / "lookup").rglob("*@*"):
+                record, separator, _ = lookup.read_bytes().partition(b"\n\n")
+                lookup.write_bytes(record + separator + head)
+
+    def _module_of(self, file: Path) -> str:
+        escaped = f"{file.parents[1].relative_to(self._files)}@{file.stem}"
+        return re.sub("!(.)", lambda letter: letter[1].upper(), escaped)
+
+    def _for_each(self, command: str, modules: Iterable[str]) -> str:
+        """Run a command for all `modules`, and return its output. Versions that the upstream lacks are left out."""
+
+        def run(batch: list[str]) -> str:
+            with suppress(BenchFailed):
+                return self._go(self._scratch, *command.split(), *batch)
+            return "".join(run([module]) for module in batch) if len(batch) > 1 else ""
+
+        unique = sorted(set(modules))
+        batches = [unique[start::_PARALLEL_COMMANDS] for start in range(_PARALLEL_COMMANDS)]
+        with ThreadPoolExecutor(_PARALLEL_COMMANDS) as pool:
+            return "".join(pool.map(run, filter(None, batches)))
+
+    def _go(self, directory: Path, *arguments: str) -> str:
+        command, deadline = [str(self._workspace.go), *arguments], self._workspace.plan.download_deadline
+        with Child(command, directory=directory, environ=self._environ, deadline=deadline) as child:
+            return child.finish()
+
+
+class _Copier(CacheFiller):
+    """Makes the mirror of a workload."""
 
     def copy(self, workload: Workload, target: Path) -> None:
         self._download_additions(workload.additions)
@@ -113,37 +148,6 @@ class _Copier:
             file.write_text("".join(f"{version}\n" for version in versions))
             with suppress(FileNotFoundError):
                 shutil.copyfile(file.with_name(f"{(versions or copied[path])[-1]}.info"), file.parents[1] / "@latest")
-
-    def _freeze_tree_head(self) -> None:
-        """Give every record the final tree head, so that the tiles are complete for any order of lookups."""
-        for database in (self._files / "sumdb").iterdir():
-            head = (self._scratch / "pkg/sumdb" / database.name / "latest").read_bytes()
-            (database / "latest").write_bytes(head)
-            for lookup in (database / "lookup").rglob("*@*"):
-                record, separator, _ = lookup.read_bytes().partition(b"\n\n")
-                lookup.write_bytes(record + separator + head)
-
-    def _module_of(self, file: Path) -> str:
-        escaped = f"{file.parents[1].relative_to(self._files)}@{file.stem}"
-        return re.sub("!(.)", lambda letter: letter[1].upper(), escaped)
-
-    def _for_each(self, command: str, modules: Iterable[str]) -> str:
-        """Run a command for all `modules`, and return its output. Versions that the upstream lacks are left out."""
-
-        def run(batch: list[str]) -> str:
-            with suppress(BenchFailed):
-                return self._go(self._scratch, *command.split(), *batch)
-            return "".join(run([module]) for module in batch) if len(batch) > 1 else ""
-
-        unique = sorted(set(modules))
-        batches = [unique[start::_PARALLEL_COMMANDS] for start in range(_PARALLEL_COMMANDS)]
-        with ThreadPoolExecutor(_PARALLEL_COMMANDS) as pool:
-            return "".join(pool.map(run, filter(None, batches)))
-
-    def _go(self, directory: Path, *arguments: str) -> str:
-        command, deadline = [str(self._workspace.go), *arguments], self._workspace.plan.download_deadline
-        with Child(command, directory=directory, environ=self._environ, deadline=deadline) as child:
-            return child.finish()
 
 
 def _write_program(directory: Path, imports: tuple[str, ...]) -> None:

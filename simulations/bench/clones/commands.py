@@ -1,0 +1,124 @@
+"""Derives a developer's commands from a repository, by the same rules for every repository.
+
+The commands only resolve packages. One that a Makefile would repeat in each module counts once, so that a repository
+with many modules does not outweigh the others.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+import shlex
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from simulations.bench.clones.makefiles import tools_in, tools_of_targets
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from simulations.bench.clones.history import Clone
+
+_BUILD: Final = "go list -deps ./..."
+# To compute `Stale`, `go` creates a work directory as a build does. A node notices builds without requests by that.
+_DAILY_BUILD: Final = "go list -deps -f '{{.Stale}}' ./..."
+_TEST: Final = "go list -deps -test ./..."
+_DAILY_TARGETS: Final = ("build", "test")
+_OTHER_TARGETS: Final = ("generate", "lint", "tidy")
+_BLANK_IMPORT: Final = re.compile(r'^(?:import)?\s+_ "(\w[\w.~/-]*)"', re.MULTILINE)
+_PREAMBLE: Final = re.compile(
+    r"go: (downloading|finding|warning:) .*|.* (imports|tested by|requires)|(package|imports) \S+"
+)
+_GO_VERSION: Final = r"^1\.[0-9]+\.[0-9]+$"
+
+
+@dataclass(frozen=True, slots=True)
+class Command:
+    """Shell lines that run at the top of a copy of `clone`. The command works if all of them do.
+
+    A daily command also runs on the day before the outage.
+    """
+
+    clone: Clone
+    name: str
+    commit: str
+    lines: tuple[str, ...]
+    is_daily: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.clone.name}: {self.name}"
+
+
+def outage_commands(clone: Clone) -> list[Command]:
+    """Return the commands that apply to this repository."""
+    commands = list(_working_tree_commands(clone))
+    commits = {"fetched main": clone.main, "release": clone.newest_release(), "bisection": clone.bisection()}
+    for name, commit in commits.items():
+        if commit:
+            steps = [(module, _BUILD) for module in clone.modules(commit)[:1]]
+            commands.append(Command(clone, name, commit, _lines(clone, commit, steps)))
+    return [command for command in commands if command.lines]
+
+
+def download_command(clone: Clone) -> Command:
+    """Return what a careful developer without a node runs in advance."""
+    steps = [(module, "go mod download") for module in clone.modules(clone.working)]
+    return Command(clone, "download", clone.working, _lines(clone, clone.working, steps))
+
+
+def pinned_toolchain(clone: Clone, commit: str) -> str | None:
+    """Return the toolchain in `.go-version`, if a script mentions both that file and GOTOOLCHAIN."""
+    versions = clone.lines(commit, _GO_VERSION, ".go-version")
+    scripts = clone.files(commit, r"\.go-version", "*.sh", "*.mk", "*Makefile") if versions else []
+    return f"go{versions[0]}" if scripts and clone.files(commit, "GOTOOLCHAIN", *scripts) else None
+
+
+def _working_tree_commands(clone: Clone) -> Iterator[Command]:
+    def command(name: str, *steps: tuple[str, str], is_daily: bool = False) -> Command:
+        return Command(clone, name, clone.working, _lines(clone, clone.working, list(steps)), is_daily)
+
+    main, *others = clone.modules(clone.working)
+    yield command("build", (main, _DAILY_BUILD), is_daily=True)
+    yield command("test", (main, _TEST), is_daily=True)
+    yield command("other modules", *((module, _TEST) for module in others))
+    yield command("tools", *_required_tools(clone))
+    for tool, is_daily in _installed_tools(clone).items():
+        yield command(f"install {tool}", (main, f"go install -n {tool}"), is_daily=is_daily)
+    yield command("tidy", *((module, "go mod tidy -diff") for module in (main, *others)))
+    if vendored := clone.lines(clone.working, "^#", f"{main}/vendor/modules.txt"):
+        unit = "work" if "## workspace" in vendored else "mod"
+        yield command("vendor", (main, f'go {unit} vendor -o "$TMPDIR/vendor"'))
+    # The flag is the default, except with a vendor directory, from which `go` cannot list all modules.
+    yield command("list modules", (main, "go list -mod=readonly -m all"))
+    yield command("other system", (main, f"GOOS=windows {_BUILD}"), (main, f"GOOS=darwin {_BUILD}"))
+
+
+def _required_tools(clone: Clone) -> Iterator[tuple[str, str]]:
+    """Yield the steps for tools whose versions are in a go.mod: `tool` directives, and the imports of a tools.go."""
+    for file in clone.files(clone.working, "^tool[ (]", "go.mod", "*/go.mod"):
+        yield posixpath.dirname(file), "go list -deps tool"
+    for file in clone.files(clone.working, "^//go:build tools$", "*.go"):
+        if packages := _BLANK_IMPORT.findall("\n".join(clone.lines(clone.working, ".", file))):
+            yield posixpath.dirname(file), f"go list -deps {' '.join(packages)}"
+
+
+def _installed_tools(clone: Clone) -> dict[str, bool]:
+    """Return each tool that is named as PKG@VERSION, and whether building or testing installs it."""
+    makefile = "\n".join(clone.lines(clone.working, ".", "Makefile*", "*.mk", ":!vendor"))
+    directives = "\n".join(clone.lines(clone.working, "^//go:generate ", "*.go", ":!vendor"))
+    daily = tools_of_targets(makefile, _DAILY_TARGETS)
+    tools = daily | tools_of_targets(makefile, _OTHER_TARGETS) | tools_in(directives)
+    return {tool: tool in daily for tool in sorted(tools)}
+
+
+def _lines(clone: Clone, commit: str, steps: list[tuple[str, str]]) -> tuple[str, ...]:
+    """Return a shell line for each step, which is a directory and a `go` command."""
+    toolchain = pinned_toolchain(clone, commit)
+    setting = f"GOTOOLCHAIN={toolchain} " if toolchain else ""
+    return tuple(f"cd ./{shlex.quote(directory)} && {setting}{line} >/dev/null" for directory, line in steps)
+
+
+def first_error(output: str) -> str:
+    """Return the first error in the output of `go`, without the chain of imports that leads to it."""
+    lines = (line.strip() for line in output.splitlines())
+    return next((line for line in lines if line and not _PREAMBLE.fullmatch(line)), "failed without a message")

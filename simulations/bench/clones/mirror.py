@@ -1,0 +1,154 @@
+"""The upstream of the laptops: a module cache that `go` fills from the real upstream, and that grows from run to run.
+
+It is also the cache of the control, which runs every command online, so it has all that the commands need. It gets
+the files that a node is likely to add in advance, and any others after a laptop has missed them.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import subprocess
+import tempfile
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from simulations.bench.children import BenchFailed
+from simulations.bench.clones.commands import first_error, pinned_toolchain
+from simulations.bench.clones.history import checkout_line
+from simulations.bench.everyday.mirrors import CacheFiller
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from simulations.bench.clones.commands import Command
+    from simulations.bench.clones.history import Clone
+    from simulations.bench.workspace import Proxy, Workspace
+
+_MAX_UNPACKED_ZIPS: Final = 200  # at a time, to save disk space
+_LOOKUP: Final = re.compile(r"^(?:sumdb/[^/]+/)?lookup/(.+)@(.+)")
+_SUM_LINE: Final = r"^[a-z0-9][^ ]* v[^ ]+ h1:[^ ]+$"
+
+
+class GrowingMirror(CacheFiller):
+    """The mirror in `directory`. Files are named by their paths in the module proxy protocol."""
+
+    def __init__(self, workspace: Workspace, proxy: Proxy, directory: Path) -> None:
+        super().__init__(workspace, proxy, directory / "gopath")
+        self._files.mkdir(parents=True, exist_ok=True)
+        self._state_file = directory / "state.json"
+        state = json.loads(self._state_file.read_text()) if self._state_file.exists() else {}
+        self._errors: dict[str, str] = state.get(
+            "errors", {}
+        )  # of the control, by commit and line; empty if it worked
+        self._tried: set[str] = set(state.get("tried", ()))
+
+    @property
+    def modules(self) -> Path:
+        return self._files
+
+    def control(self, command: Command) -> tuple[Command, list[str]]:
+        """Return the command with only those lines that work online, and the errors of the others."""
+        keys = {line: f"{command.commit} {line}" for line in command.lines}
+        if untried := [line for line in command.lines if keys[line] not in self._errors]:
+            with tempfile.TemporaryDirectory(dir=self._workspace.disk) as parent:
+                command.clone.create_copy(Path(parent))
+                copy = Path(parent, command.clone.name)
+                if error := self._error_of(checkout_line(command.commit), copy):
+                    raise BenchFailed(f"{command}: {error}")
+                self._errors |= {keys[line]: self._error_of(line, copy) for line in untried}
+            self._save()
+        errors = {line: self._errors[key] for line, key in keys.items()}
+        working = tuple(line for line, error in errors.items() if not error)
+        return replace(command, lines=working), [f"{line}: {error}" for line, error in errors.items() if error]
+
+    def fill(self, clones: Sequence[Clone]) -> None:
+        """Add the files that go.sum files list and the pinned toolchains, at every commit that a node may keep."""
+        platform = "-".join(self._go(self._scratch, "env", "GOOS", "GOARCH").split())
+        files = set()
+        for clone in clones:
+            for commit in clone.kept_commits():
+                for line in set(clone.lines(commit, _SUM_LINE, "*go.sum", "*go.work.sum")):
+                    path, version, _ = line.split()
+                    name = version.replace("/go.mod", ".mod") if version.endswith("/go.mod") else f"{version}.zip"
+                    files.add(_escaped(f"{path}/@v/{name}"))
+                if toolchain := pinned_toolchain(clone, commit):
+                    files.add(f"golang.org/toolchain/@v/v0.0.1-{toolchain}.{platform}.zip")
+        self._add(files | self._metadata())
+
+    def fill_gaps(self, not_found: Iterable[str]) -> list[str]:
+        """Try to add the files for these request paths. Return those whose 404 the real upstream would not send."""
+        files = {path: _LOOKUP.sub(r"\1/@v/\2.mod", path.lstrip("/")) for path in not_found}
+        self._add(set(files.values()))
+        return sorted(
+            path for path, file in files.items() if path.startswith("/tile/") or (self._files / file).exists()
+        )
+
+    def _add(self, files: set[str]) -> None:
+        new = [self._files / name for name in sorted(files - self._tried) if "/@" in name]
+        if not new:
+            return
+        missing = [file for file in new if not file.exists()]
+        zips = [self._module_of(file) for file in missing if file.suffix == ".zip"]
+        for start in range(0, len(zips), _MAX_UNPACKED_ZIPS):
+            self._remove_unpacked()
+            self._for_each("mod download", zips[start : start + _MAX_UNPACKED_ZIPS])
+        self._remove_unpacked()
+        self._for_each("list -m -e", (self._module_of(file) for file in missing if file.suffix in (".mod", ".info")))
+        self._add_latest([file for file in missing if file.name in ("list", "@latest")])
+        self._complete_versions()
+        self._tried |= files | self._metadata()
+        self._save()
+
+    def _add_latest(self, files: list[Path]) -> None:
+        """Add the latest versions of these modules. The `go` command then writes their lists, but no `@latest`."""
+        directories = (file.parent if file.name == "@latest" else file.parents[1] for file in files)
+        queries = (self._module_of(directory / "@v/latest") for directory in directories)
+        for line in self._for_each("list -m -e", queries).splitlines():
+            path, _, version = _escaped(line).partition(" ")
+            info = self._files / path / f"@v/{version}.info"
+            if info.exists():
+                shutil.copyfile(info, self._files / path / "@latest")
+
+    def _complete_versions(self) -> None:
+        """Give each version its `.info`, go.mod and checksum record, with the tiles for the final tree head."""
+        names = self._metadata() - self._tried
+        while names:
+            self._for_each("list -m -e", (self._module_of(self._files / name) for name in names))
+            heads = self._frozen_heads()
+            self._freeze_tree_head()
+            names = self._metadata() if self._frozen_heads() != heads else set()
+
+    def _frozen_heads(self) -> set[bytes]:
+        return {file.read_bytes() for file in self._files.glob("sumdb/*/latest")}
+
+    def _metadata(self) -> set[str]:
+        files = (file for file in self._files.rglob("@v/*") if file.suffix in (".mod", ".info"))
+        return {str(file.relative_to(self._files)) for file in files}
+
+    def _remove_unpacked(self) -> None:
+        for directory in (self._scratch / "pkg/mod").glob("*.*"):
+            shutil.rmtree(directory)
+
+    def _error_of(self, line: str, directory: Path) -> str:
+        environ = self._environ | {"GOTOOLCHAIN": "auto", "GOWORK": "", "TMPDIR": str(directory.parent)}
+        timeout = self._workspace.plan.download_deadline
+        done = subprocess.run(
+            ["sh", "-c", line],
+            cwd=directory,
+            env=environ,
+            capture_output=True,
+            text=True,
+            timeout=timeout,
+            check=False,
+        )
+        return first_error(done.stderr) if done.returncode else ""
+
+    def _save(self) -> None:
+        self._state_file.write_text(json.dumps({"errors": self._errors, "tried": sorted(self._tried)}, indent=1))
+
+
+def _escaped(name: str) -> str:
+    return re.sub("[A-Z]", lambda letter: f"!{letter[0].lower()}", name)

@@ -1,0 +1,180 @@
+"""The benchmark on clones derives its commands by general rules, and counts only what it can measure fairly."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+from typing import TYPE_CHECKING
+
+import pytest
+import trio
+
+from p2pmods.go.gocmd.run_go import find_go
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.testing.modzips import make_module_zip
+from simulations.bench.clones.commands import first_error, outage_commands
+from simulations.bench.clones.history import Clone
+from simulations.bench.clones.makefiles import tools_of_targets
+from simulations.bench.clones.mirror import GrowingMirror
+from simulations.bench.clones.results import Traffic
+from simulations.bench.git_project import clone, git
+from simulations.bench.plan import QUICK
+from simulations.bench.request_log import read_events
+from simulations.bench.upstream import Publisher, go_mod
+from simulations.bench.workspace import ROOT, Proxy, open_workspace, python
+from simulations.lab.netns import unavailable_reason
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+pytestmark = pytest.mark.posix("a shell")
+
+MAKEFILE = """
+VERSION ?= v1.2.3
+GENERATOR = $(BIN)/gen
+test: generate ## Not release.
+generate: $(GENERATOR) test
+$(GENERATOR):
+\ttest -s $@ || $(GO) install \\
+\t\texample.org/gen@$(VERSION)
+release:
+\tgo run example.org/release@latest
+"""
+
+
+def write(directory: Path, files: dict[str, str]) -> None:
+    directory.mkdir(parents=True, exist_ok=True)
+    for name, text in files.items():
+        (directory / name).write_text(text)
+
+
+def commit(repository: Path, month: int) -> str:
+    git(repository, "init", "-b", "main")
+    git(repository, "add", "-A")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("GIT_COMMITTER_DATE", f"2024-{month:02}-01T12:00:00")
+        git(repository, "commit", "--allow-empty", "-m", "change")
+    return git(repository, "rev-parse", "HEAD")
+
+
+def publish(publisher: Publisher, name: str) -> str:
+    module = ModuleVersion(f"example.org/{name}", "v1.0.0")
+    files = {"go.mod": go_mod(module.path), "p.go": b"package p\n"}
+    publisher.publish(module, files["go.mod"], make_module_zip(module, files))
+    return module.path
+
+
+def write_module(directory: Path, publisher: Publisher, dependency: str) -> None:
+    """Write a module that imports a newly published one."""
+    path = publish(publisher, dependency)
+    files = {
+        "go.mod": f"module example.com/{directory.name}\n\ngo 1.21\n\nrequire {path} v1.0.0\n",
+        "go.sum": "".join(f"{line}\n" for line in publisher.sums[-2:]),
+        "p.go": f'package p\n\nimport _ "{path}"\n',
+    }
+    write(directory, files)
+
+
+def test_a_target_has_only_the_tools_of_its_own_prerequisites() -> None:
+    assert tools_of_targets(MAKEFILE, ["test", "lint"]) == {"example.org/gen@v1.2.3"}
+    assert tools_of_targets(MAKEFILE, ["release"]) == {"example.org/release@latest"}
+
+
+def test_the_first_error_is_the_cause() -> None:
+    assert (
+        first_error("go: downloading a v1\ngo: b tested by\n\tb.test imports\n\ta: refused\nmore\n") == "a: refused"
+    )
+    assert first_error("")
+
+
+def test_each_request_is_counted_as_one_kind(tmp_path: Path) -> None:
+    responses = {
+        "zip": ("GET", "/a.org/tile/@v/v1.0.0.zip", 200),
+        "probe": ("PROBE", "/a.org/tile/@v/v1.0.0.zip", 206),
+        "range": ("GET", "/a.org/tile/@v/v1.0.0.zip", 206),
+        "toolchain": ("GET", "/golang.org/toolchain/@v/v0.0.1-go1.24.0.linux-amd64.zip", 200),
+        "list/latest": ("GET", "/a.org/@v/list", 404),
+        "lookup": ("GET", "/lookup/a.org/tile@v1.0.0", 200),
+    }
+    lines = (f"1 c {method} {path}\n2 c DONE {path} {status} 7 1\n" for method, path, status in responses.values())
+    write(tmp_path, {"log": "0 c CONNECT\n" + "".join(lines)})
+    traffic = Traffic.of(read_events(tmp_path / "log"))
+    assert traffic.requests == dict.fromkeys(responses, 1)
+    assert traffic.sizes == dict.fromkeys(responses, 7)
+    assert traffic.not_found == {"/a.org/@v/list"}
+
+
+@pytest.mark.slow
+def test_commands_use_the_toolchain_of_their_own_commit(tmp_path: Path) -> None:
+    origin, commits = tmp_path / "origin", {}
+    write(origin, {"go.mod": "module m\n", "Makefile": MAKEFILE, "env.sh": "GOTOOLCHAIN=go$(cat .go-version)\n"})
+    for month in range(1, 6):
+        write(origin, {".go-version": f"1.24.{month}\n"})
+        commits[month] = commit(origin, month)
+    git(origin, "tag", "v1.0.0", commits[1])
+    commands = {command.name: command for command in outage_commands(Clone.at(clone(origin, tmp_path / "clone")))}
+    for name, month in {"release": 1, "bisection": 3, "build": 4, "fetched main": 5}.items():
+        assert commands[name].commit == commits[month]
+        assert f"GOTOOLCHAIN=go1.24.{month} " in commands[name].lines[0]
+    assert commands["install example.org/gen@v1.2.3"].is_daily
+
+
+@pytest.mark.slow
+@pytest.mark.go
+async def test_a_404_is_a_gap_only_if_the_real_upstream_has_the_file(tmp_path: Path) -> None:
+    publisher = Publisher()
+    forms = ("/{}/@v/v1.0.0.zip", "/{}/@v/v1.0.0.info", "/{}/@v/list", "/{}/@latest", "/lookup/{}@v1.0.0")
+    gaps = [form.format(publish(publisher, f"m{number}")) for number, form in enumerate(forms)]
+    absent = [form.format("example.org/absent") for form in forms]
+    async with publisher.upstream.running() as upstream:
+        with open_workspace(QUICK) as workspace:
+            mirror = GrowingMirror(workspace, Proxy(upstream.url, publisher.log.verifier_key), tmp_path)
+            assert await trio.to_thread.run_sync(mirror.fill_gaps, gaps + absent) == sorted(gaps)
+
+
+def clones_of_each_shape(directory: Path, publisher: Publisher, environ: dict[str, str]) -> list[Path]:
+    workspace, many, vendored = origins = [directory / name for name in ("workspace", "many", "vendored")]
+    for module in (*origins, workspace / "member", many / "first", many / "second"):
+        write_module(module, publisher, module.name)
+    write(workspace, {"go.work": "go 1.21\n\nuse .\nuse ./member\n"})
+    write(many, {"Makefile": "lint:\n\tgo run example.org/absent@v1.0.0\n"})
+    subprocess.run([str(find_go(environ)), "mod", "vendor"], cwd=vendored, env=environ, check=True)
+    for origin in origins:
+        commit(origin, 1)
+    write_module(many, publisher, "upgrade")
+    commit(many, 2)
+    return [clone(origin, directory / "clones" / origin.name) for origin in origins]
+
+
+def contents(directory: Path) -> dict[Path, bytes]:
+    return {file: file.read_bytes() for file in directory.rglob("*") if file.is_file()}
+
+
+@pytest.mark.slow
+@pytest.mark.long
+@pytest.mark.go
+@pytest.mark.timeout(600)
+async def test_three_laptops_on_generated_repositories(tmp_path: Path) -> None:
+    if reason := unavailable_reason():
+        pytest.skip(reason)
+    publisher = Publisher()
+    async with publisher.upstream.running() as upstream:
+        environ = os.environ | {"GOPROXY": upstream.url, "GOSUMDB": publisher.log.verifier_key}
+        environ["GOMODCACHE"] = str(tmp_path / "modules")
+        clones = await trio.to_thread.run_sync(clones_of_each_shape, tmp_path, publisher, environ)
+        before = contents(tmp_path / "clones")
+        command = python("-m", "simulations.bench.clones", f"--cache={tmp_path / 'cache'}", *map(str, clones))
+        output = (await trio.run_process(command, cwd=ROOT, env=environ, capture_stdout=True)).stdout.decode()
+    failures = dict(re.findall(r"Commands that fail with (\w+): (.*?)\n\n", output, re.DOTALL))
+    expected = {
+        "workspace: build": set(),
+        "workspace: other modules": {"go"},
+        "many: other modules": {"go"},
+        "many: fetched main": {"go", "rival"},
+        "many: install": set(),
+    }
+    assert {name: {side for side in failures if name in failures[side]} for name in expected} == expected, output
+    assert "vendored: vendor" in failures["go"]
+    assert "many: install example.org/absent@v1.0.0: steps that fail online" in output
+    assert contents(tmp_path / "clones") == before
