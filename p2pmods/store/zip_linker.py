@@ -47,8 +47,7 @@ class ZipLinker:
         self._mismatches: BoundedDict[object, None] = BoundedDict(_MAX_MISMATCHES)
 
     def find(self, keys: Iterable[FileKey], caches: Sequence[ModuleCache]) -> list[tuple[StoredFile, list[Path]]]:
-        """Return the arguments for `update`: the node's zips that need it, each with Go's files of that name."""
-        self._linked.count()
+        """Return the zips that need an `update` as of the last count of links, each with Go's files of that name."""
         found = []
         for key in keys:
             if paths := [path for cache in caches if (path := cache.find(key))]:

@@ -41,6 +41,7 @@ def cache(tmp_path: Path) -> ModuleCache:
 
 
 def link_all(store: Store, *caches: ModuleCache) -> None:
+    store.linked.count()
     for file, paths in store.linker.find(store.linked.all_zips().values(), caches):
         store.linker.update(file, paths)
 
@@ -239,7 +240,7 @@ def test_marking_a_pinned_zip_leaves_the_time_of_gos_file(store: Store, cache: M
     assert zips_in(cache.directory) == before
 
 
-@pytest.mark.skipif(os.name != "nt" and os.geteuid() != 0, reason="only root can give a file away")
+@pytest.mark.skipif(sys.platform != "win32" and os.geteuid() != 0, reason="only root can give a file away")
 def test_file_that_the_node_could_not_control_is_not_linked(store: Store, cache: ModuleCache) -> None:
     put(store, ZIP)
     path = add_file(cache, ZIP)

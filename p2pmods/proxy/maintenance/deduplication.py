@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import math
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
@@ -18,11 +19,12 @@ from p2pmods.go.gomod.module import FileKey, FileKind
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
-    from pathlib import Path
 
     from p2pmods.proxy.maintenance.limits import MaintenanceLimits
     from p2pmods.store.module_cache import ModuleCache
-    from p2pmods.store.store import Store, StoredFile
+    from p2pmods.store.store import Store
+
+T = TypeVar("T")
 
 
 class Deduplicator:
@@ -75,12 +77,20 @@ class Deduplicator:
                 self._checks_left.setdefault(key, left)
         return keys
 
-    async def _link(self, keys: Callable[[], Iterable[FileKey]]) -> None:
-        def find() -> list[tuple[StoredFile, list[Path]]]:
-            return self._store.linker.find(keys(), [cache for cache in self._caches() if cache.exists()])
+    async def _link(self, list_keys: Callable[[], Iterable[FileKey]]) -> None:
+        store = self._store
+        keys = list(await self._when_idle(list_keys))
+        caches = await self._when_idle(lambda: [cache for cache in self._caches() if cache.exists()])
+        if not caches:
+            return
+        await self._when_idle(store.linked.count)
+        for start in range(0, len(keys), store.limits.page_size):
+            batch = keys[start : start + store.limits.page_size]
+            for file, paths in await self._when_idle(partial(store.linker.find, batch, caches)):
+                await self._wait_idle()
+                await trio.to_thread.run_sync(store.linker.update, file, paths)
 
+    async def _when_idle(self, read: Callable[[], T]) -> T:
+        """Call `read` between builds. It may be abandoned, because the disk of a cache may not respond."""
         await self._wait_idle()
-        # A cache may be on a disk that does not respond.
-        for file, paths in await trio.to_thread.run_sync(find, abandon_on_cancel=True):
-            await self._wait_idle()
-            await trio.to_thread.run_sync(self._store.linker.update, file, paths)
+        return await trio.to_thread.run_sync(read, abandon_on_cancel=True)

@@ -19,6 +19,7 @@ from tests.world import WIDGET, noise
 QUICK = MaintenanceLimits(link_interval=0.01, link_checks=1)
 
 
+@pytest.mark.slow
 @pytest.mark.limits(maintenance=QUICK)
 async def test_served_zip_is_shared_again_after_each_clean(world):
     world.publish(WIDGET, noise(100_000))

@@ -43,7 +43,7 @@ def clean(data: Path | None, *, as_json: bool) -> None:
         return
     echo(f"Freed {_amount(report['freed'])}." if report["freed"]["bytes"] else "There is nothing to free.")
     reason = "while the upstream is unavailable" if report["offline"] else "that may not be available again"
-    linked = report.get("linked", {"files": 0, "bytes": 0})  # An older node does not report it.
+    linked: TrafficReport = report.get("linked", {"files": 0, "bytes": 0})  # An older node does not report it.
     kept = (
         (report["projects"], "for your projects"),
         (report["team"], "for your teammates' projects"),
