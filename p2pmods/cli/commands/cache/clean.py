@@ -43,7 +43,7 @@ def clean(data: Path | None, *, as_json: bool) -> None:
         return
     echo(f"Freed {_amount(report['freed'])}." if report["freed"]["bytes"] else "There is nothing to free.")
     reason = "while the upstream is unavailable" if report["offline"] else "that may not be available again"
-    linked: TrafficReport = report.get("linked", {"files": 0, "bytes": 0})  # An older node does not report it.
+    linked = report.get("linked")  # An older node does not report it.
     kept = (
         (report["projects"], "for your projects"),
         (report["team"], "for your teammates' projects"),
@@ -51,12 +51,12 @@ def clean(data: Path | None, *, as_json: bool) -> None:
         (linked, "shared with Go's module cache"),
     )
     for line in table(
-        labeled("Kept", [f"{_amount(total)} {why}" for total, why in kept if total["files"]]), indent="  "
+        labeled("Kept", [f"{_amount(total)} {why}" for total, why in kept if total and total["files"]]), indent="  "
     ):
         echo(line)
     if report["projects"]["files"] and not report["freed"]["files"]:
         echo(f"hint: to free a project's modules too, first run `{suggest('projects remove DIR')}`")
-    if linked["files"]:
+    if linked and linked["files"]:
         echo("hint: to free shared modules that no project needs, first run `go clean -modcache`")
 
 
