@@ -43,7 +43,9 @@ class GitHost:
         return directory
 
 
-def git(directory: Path, *arguments: str) -> None:
+def git(directory: Path, *arguments: str, **variables: str) -> None:
     identity = ["-c", "user.name=A", "-c", "user.email=a@example.com", "-c", "commit.gpgsign=false"]
     env = {"PATH": "/usr/bin:/bin:/usr/local/bin", "HOME": str(directory), "GIT_CONFIG_NOSYSTEM": "1"}
-    subprocess.run(["git", *identity, *arguments], cwd=directory, env=env, check=True, capture_output=True)
+    subprocess.run(
+        ["git", *identity, *arguments], cwd=directory, env=env | variables, check=True, capture_output=True
+    )

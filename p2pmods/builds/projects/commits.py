@@ -11,12 +11,13 @@ import io
 import os
 import posixpath
 from dataclasses import dataclass
+from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from p2pmods.base.concurrency.subprocesses import LimitExceeded, run_bounded
 from p2pmods.base.errors import UserError, describe_error, printable
 from p2pmods.builds.projects.refs import Ref
-from p2pmods.go.gocmd.project import uses_of
+from p2pmods.go.gocmd.project import MAX_USES, uses_of
 from p2pmods.go.gomod.h1 import MAX_GO_SUM
 
 if TYPE_CHECKING:
@@ -42,15 +43,19 @@ _SAFE_ENVIRON: Final = {
 
 
 class TrackedModule(NamedTuple):
-    """The IDs of a committed go.mod or go.work, and of its go.sum, or "" if it needs no modules from there."""
+    """The IDs of a committed go.mod or go.work, and of its go.sum, or "" if it needs no modules from there.
+
+    For a go.work with a go.work.sum, `member_blobs` are the go.mod files below it.
+    """
 
     directory: str
     mod_blob: str
     sum_blob: str
+    member_blobs: tuple[str, ...] | None = None
 
     @property
     def blobs(self) -> list[str]:
-        return list(filter(None, [self.mod_blob, self.sum_blob]))
+        return list(filter(None, [self.mod_blob, self.sum_blob, *(self.member_blobs or ())]))
 
 
 class GitObject(NamedTuple):
@@ -103,7 +108,8 @@ class CommitReader:
             sum_blob = blobs.get(f"{path.removesuffix('.mod')}.sum", "")
             if name in ("go.mod", "go.work"):
                 is_vendored = _join(directory, "vendor/modules.txt") in blobs
-                modules.append(TrackedModule(directory, blob, "" if is_vendored else sum_blob))
+                members = _mods_below(directory, blobs) if name == "go.work" and sum_blob else None
+                modules.append(TrackedModule(directory, blob, "" if is_vendored else sum_blob, members))
             elif name.endswith(".mod") and sum_blob:
                 modules.append(TrackedModule(directory, blob, sum_blob))
         return modules
@@ -168,6 +174,12 @@ class CommitReader:
             reason = printable(done.stderr.decode(errors="replace").strip().partition("\n")[0])
             raise UserError(f"`git {arguments[0]}` failed: {reason}")
         return done.stdout
+
+
+def _mods_below(directory: str, blobs: Mapping[str, str]) -> tuple[str, ...]:
+    prefix = directory and f"{directory}/"
+    below = (path for path in blobs if path.startswith(prefix) and posixpath.basename(path) == "go.mod")
+    return tuple(blobs[path] for path in islice(below, MAX_USES))
 
 
 def _join(directory: str, name: str) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
@@ -11,18 +12,20 @@ from p2pmods.base.concurrency.supervision import stop_if_cancelled
 from p2pmods.base.errors import MalformedData, UserError
 from p2pmods.builds.projects.location import module_paths
 from p2pmods.builds.projects.needs import Needs
-from p2pmods.builds.projects.required_files import toolchain_for
-from p2pmods.go.gocmd.project import load_go_sum, without_replaced
+from p2pmods.builds.projects.required_files import toolchain_for, toolchain_zip
+from p2pmods.go.gocmd.project import MAX_USES, load_go_sum, without_replaced, without_stray_zips
 from p2pmods.go.gocmd.toolchain_selection import deciding_line
+from p2pmods.go.gomod.h1 import GoSum
 from p2pmods.go.gomod.modfile import parse_go_mod
+from p2pmods.protocol.replication.needs import Need
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from p2pmods.builds.projects.commits import CommitReader, TrackedModule
+    from p2pmods.go.gocmd.toolchain_pin import ToolchainPin
     from p2pmods.go.gocmd.toolchain_selection import LocalGo
     from p2pmods.go.gomod.go_line import GoLine
-    from p2pmods.protocol.replication.needs import Need
 
 MAX_REST: Final = 10_000  # files
 
@@ -43,6 +46,7 @@ class RestCollector:
     def __init__(self, toolchains: ToolchainChoice) -> None:
         self.paths: set[str] = set()  # of the modules themselves
         self._toolchains = toolchains
+        self._parse_mod = lru_cache(MAX_USES)(partial(parse_go_mod, is_main=True))
         self._lines: set[bytes] = set()
         self._needs: dict[Need, bool] = {}  # whether a build reads each
 
@@ -55,7 +59,7 @@ class RestCollector:
         if len(self._needs) >= MAX_REST:
             return
         try:
-            blobs = await reader.objects([blob for module in modules for blob in module.blobs])
+            blobs = await reader.objects(list({blob for module in modules for blob in module.blobs}))
         except UserError:
             if len(modules) == 1:
                 return
@@ -67,6 +71,9 @@ class RestCollector:
     def _add(self, modules: Sequence[TrackedModule], blobs: Mapping[str, bytes]) -> None:
         for module in modules:
             stop_if_cancelled()
+            if module.member_blobs is not None:
+                self._add_workspace(module, blobs)
+                continue
             lines = [line for line in blobs.get(module.sum_blob, b"").split(b"\n") if line not in self._lines]
             files = {"go.mod": blobs.get(module.mod_blob, b""), "go.sum": b"\n".join(lines)}
             self.paths |= module_paths(files["go.mod"])
@@ -75,6 +82,18 @@ class RestCollector:
                 self._needs |= {need: False for need in listed if need not in self._needs}
                 self._needs |= dict.fromkeys(build, True)
                 self._lines.update(map(_go_sum_line, listed))
+
+    def _add_workspace(self, work: TrackedModule, blobs: Mapping[str, bytes]) -> None:
+        mods = []
+        for blob in work.member_blobs or ():
+            with suppress(MalformedData):
+                mods.append(self._parse_mod(blobs.get(blob, b"")))
+        with suppress(UserError, MalformedData):
+            parsed = self._parse_mod(blobs.get(work.mod_blob, b""))
+            sums = without_replaced(load_go_sum(blobs.get(work.sum_blob, b""), "go.work.sum"), [parsed, *mods])
+            _, toolchain = toolchain_for(parsed, [], self._toolchains.environ, self._toolchains.local_go())
+            needs = Needs.of(without_stray_zips(sums, GoSum({}), mods), toolchain=toolchain)
+            self._needs |= dict.fromkeys(needs.listed, True)
 
 
 def _go_sum_line(need: Need) -> bytes:
@@ -92,7 +111,26 @@ def needs_in(files: Mapping[str, bytes], toolchains: ToolchainChoice) -> tuple[N
     work = next((mod for name, mod in parsed.items() if name.endswith("go.work")), None)
     lines = b"\n".join(data for name, data in files.items() if name.endswith(".sum"))
     sums = without_replaced(load_go_sum(lines, "go.sum"), parsed.values())
+    if any(name.endswith("go.work.sum") for name in files):
+        of_modules = b"\n".join(data for name, data in files.items() if name.endswith("go.sum"))
+        sums = without_stray_zips(sums, load_go_sum(of_modules, "go.sum"), mods)
     _, toolchain = toolchain_for(work, mods, toolchains.environ, toolchains.local_go())
     needs = Needs.of(sums, [module for mod in mods for module in mod.required], toolchain)
     builds = [[mod] for mod in mods] if work is None else [mods]  # Teammates lack a go.work that is not committed.
     return needs, {line for build in builds if (line := deciding_line(work, build))}
+
+
+async def pinned_toolchains(
+    reader: CommitReader, commits: Sequence[str], pins: Sequence[ToolchainPin], toolchains: ToolchainChoice
+) -> tuple[Need, ...]:
+    """Return the toolchains that `pins` name in `commits`. Their files are relative to the top. Raises UserError."""
+    names = [(f"{commit}:{pin.file}", pin) for commit in commits for pin in pins]
+    contents = await reader.objects([name for name, _ in names])
+
+    def find() -> tuple[Need, ...]:
+        settings = dict.fromkeys(pin.setting_in(contents.get(name, b"")) for name, pin in names)
+        go = toolchains.local_go()
+        zips = (toolchain_zip(None, go, setting, toolchains.environ) for setting in settings if setting)
+        return tuple(Need(str(key)) for key in zips if key is not None)
+
+    return await trio.to_thread.run_sync(find)

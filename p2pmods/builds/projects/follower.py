@@ -217,7 +217,7 @@ class Follower:
         return is_same and not any(map(has_changed, followed.tree))
 
     def _inputs(self, project: KnownProject) -> object:
-        return project.modes, project.settings.toolchain, self._projects.exclusions
+        return project.modes, project.settings, project.is_added, self._projects.exclusions
 
     def _state(self, project: KnownProject) -> object:
         """Return a value that changes if a command or a timeout has changed what is known about the project."""
@@ -241,7 +241,9 @@ class Follower:
         directory, inputs, started = project.directory, self._inputs(project), time.time_ns()
         watch = _Watch(watched_files(directory, project.modes), started)
         installed = partial(self._reader.excused, shared.installed)
-        tree = read_working_tree(Path(directory), project.modes, self.environ, installed, self._parser)
+        tree = read_working_tree(
+            Path(directory), project.modes, self.environ, installed, self._parser, project.is_settled
+        )
         stamp = watch.digest(project.modes)
         update = partial(self._reader.excused, self._projects.update)
         checkout, git_trees = None, []
@@ -317,6 +319,11 @@ def _checkout(project: KnownProject, tree: WorkingTree, shared: _Pass) -> Checko
     # A workspace may use a directory that has a go.mod only in other commits.
     location = locate(root, tree.builds).including(*(item.location for item in trees if item.location.repository))
     go, installed = tree.go, shared.installed
+    pins = frozenset(mode.pin for mode in project.modes if mode.pin)
+    toolchain = project.settings.toolchain
+    if pins:  # The script's setting is only right for the working tree.
+        plain = [mode for mode in project.modes if not mode.pin]
+        toolchain = max(plain, key=lambda mode: mode.at).toolchain if plain else toolchain
     return Checkout(
         root,
         modules,
@@ -324,7 +331,8 @@ def _checkout(project: KnownProject, tree: WorkingTree, shared: _Pass) -> Checko
         names={item.repository: item.location.repository for item in trees},
         branches={item.repository: item.branch for item in trees},
         is_vendored=tree.is_vendored,
-        environ=shared.environ(project.settings.toolchain),
+        environ=shared.environ(toolchain),
         local_go=lambda: go or installed(),
-        toolchain_key=(go, project.settings.toolchain or shared.default_toolchain()),
+        toolchain_key=(go, toolchain or shared.default_toolchain()),
+        pins=tuple(sorted(pins)),
     )

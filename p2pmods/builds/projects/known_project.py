@@ -37,6 +37,7 @@ class Committed:
     modules: Mapping[str, frozenset[str]] = field(default_factory=dict)
     go_lines: frozenset[GoLine] = frozenset()  # those that choose the toolchains of the fetched commits
     incoming: tuple[Need, ...] = ()  # those of the `fetched` needs that the upstream of the current branch has
+    old: tuple[Need, ...] = ()  # those of the `rest` that only old releases need
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +86,12 @@ class KnownProject:
             "fetched": self.fetched,
             "incoming": self.committed.incoming,
             "rest": self.rest,
+            "old": self.committed.old,
         }
+
+    def is_settled(self, path: str) -> bool:
+        """Return whether its `settings` can be trusted to keep `path` private if it is."""
+        return self.is_added or any(lists.hides(path) for lists in self.settings.private)
 
     @property
     def needs_key(self) -> object:

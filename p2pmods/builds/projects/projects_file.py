@@ -151,6 +151,7 @@ def _to_json(saved: Saved) -> dict[str, Any]:
             "problem": project.problem,
             "stamp": saved.stamps.get(project.directory, ""),
             "rest": rests.setdefault(texts[id(project.rest)], len(rests)),
+            "old": rests.setdefault(texts[id(project.committed.old)], len(rests)),
             "committed_location": project.committed.location.to_json(),
             "committed_go_lines": sorted(project.committed.go_lines),
             "committed_modules": {name: sort(paths) for name, paths in project.committed.modules.items()},
@@ -248,6 +249,7 @@ def _parse(journal: Path, saved: Any) -> Saved:
                 modules,
                 _parse_go_lines(item.get("committed_go_lines", ())),
                 decode(item.get("incoming", "")),
+                rests[item["old"]] if "old" in item else (),
             ),
         )
 

@@ -17,6 +17,7 @@ MAX_DEFAULT_BRANCHES: Final = 10
 MAX_TAGS: Final = 5  # without a prefix, and as many again with one, such as `worker/v1.2.0`
 MAX_BRANCHES: Final = 30
 MAX_BRANCH_AGE: Final = 30 * 86400  # seconds since its last commit
+OLD_RELEASE_AGE: Final = 90 * 86400  # seconds before the newest of the chosen refs
 _DEFAULT_NAMES: Final = ("HEAD", "main", "master")  # A remote that was not cloned has no HEAD.
 _RELEASE: Final = re.compile(r"(?:.*[/_-])?v?\d+(?:\.\d+)+")
 _LOCAL: Final = "refs/heads/"
@@ -87,6 +88,19 @@ def worth_keeping(refs: Sequence[Ref], *, now: float) -> list[Ref]:
     branches = [ref for ref in newest_first if ref.name.startswith((_LOCAL, _REMOTE)) and ref.target not in taken]
     recent = _distinct(ref for ref in branches if ref.at > now - MAX_BRANCH_AGE)
     return _distinct(first) + _in_turns(recent, lambda ref: (ref.remote, ref.author, ref.prefix))[:MAX_BRANCHES]
+
+
+def superseded_tags(chosen: Sequence[Ref]) -> list[Ref]:
+    """Return the tags in a result of `worth_keeping`, except the newest release of each module."""
+    tags = [ref for ref in chosen if ref.name.startswith(_TAG)]
+    newest = {ref.name.rpartition("/")[0]: ref for ref in reversed(tags)}
+    return [ref for ref in tags if ref not in newest.values()]
+
+
+def old_releases(chosen: Sequence[Ref], *, now: float) -> list[Ref]:
+    """Return the superseded tags that are old. Most of their dependencies differ, and few people build them."""
+    latest = min(max((ref.at for ref in chosen), default=0), now)
+    return [ref for ref in superseded_tags(chosen) if ref.at < latest - OLD_RELEASE_AGE]
 
 
 def _default_branches(refs: Sequence[Ref]) -> list[Ref]:

@@ -361,7 +361,7 @@ class Projects:
         """Replace the needs that a known project has because of its repository."""
 
         def change(old: KnownProject) -> KnownProject:
-            shared = replace(committed, incoming=self.share(committed.incoming))
+            shared = replace(committed, incoming=self.share(committed.incoming), old=self.share(committed.old))
             return replace(old, fetched=self.share(fetched), rest=self.share(rest), committed=shared)
 
         self._change(directory, change)

@@ -28,8 +28,8 @@ import trio
 from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.errors import UserError
 from p2pmods.builds.projects.commits import CommitReader
-from p2pmods.builds.projects.committed_needs import MAX_REST, RestCollector, needs_in
-from p2pmods.builds.projects.refs import next_to_merge, worth_keeping
+from p2pmods.builds.projects.committed_needs import MAX_REST, RestCollector, needs_in, pinned_toolchains
+from p2pmods.builds.projects.refs import next_to_merge, old_releases, superseded_tags, worth_keeping
 from p2pmods.builds.projects.registry import Committed
 from p2pmods.protocol.replication.needs import MAX_NEEDS
 
@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.refs import Ref
     from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.builds.projects.repository import Repository
+    from p2pmods.go.gocmd.toolchain_pin import ToolchainPin
     from p2pmods.go.gocmd.toolchain_selection import LocalGo
     from p2pmods.go.gomod.go_line import GoLine
     from p2pmods.protocol.replication.needs import Need
@@ -68,11 +69,18 @@ class Checkout:
     environ: Mapping[str, str]
     local_go: Callable[[], LocalGo]
     toolchain_key: object
+    pins: tuple[ToolchainPin, ...]  # the lines from which its scripts take GOTOOLCHAIN
 
     def directories_in(self, tree: Repository) -> tuple[str | None, tuple[str, ...]]:
         """Return the paths in a working tree of the root, if it is there, and of the modules."""
         root = self.root.relative_to(tree.top).as_posix() if self.root.is_relative_to(tree.top) else None
         return root, tuple(path.relative_to(tree.top).as_posix() for path in self.modules[tree])
+
+    def pins_in(self, tree: Repository) -> tuple[ToolchainPin, ...]:
+        """Return the `pins` whose files are in a working tree, relative to its top."""
+        paths = {pin: Path(os.path.normpath(self.root / pin.file)) for pin in self.pins}
+        inside = {pin: path.relative_to(tree.top) for pin, path in paths.items() if path.is_relative_to(tree.top)}
+        return tuple(pin._replace(file=path.as_posix()) for pin, path in inside.items() if str(path).isprintable())
 
     def name_of(self, tree: Repository) -> str:
         """Return a key that all worktrees of a repository share."""
@@ -93,6 +101,7 @@ class _Rest:
 
     needs: tuple[Need, ...]
     paths: frozenset[str]
+    old: tuple[Need, ...]  # see `Committed`
 
 
 @dataclass(frozen=True)
@@ -166,6 +175,7 @@ class Round:
         self._trees: dict[Repository, tuple[list[Ref], list[Ref]]] = {}  # the refs to merge and the chosen ones
         self._failures: dict[Repository, str] = {}
         self._fetched: dict[object, _Fetched] = {}
+        self._pinned: dict[object, tuple[Need, ...]] = {}
         self._rests: dict[object, tuple[_Rest, list[_Tracked]]] = {}
 
     async def update(self, batch: Sequence[tuple[KnownProject, Checkout]]) -> dict[str, Outcome]:
@@ -192,6 +202,7 @@ class Round:
         fetched: list[tuple[Need, ...]] = []
         incoming: list[tuple[Need, ...]] = []
         rests: list[tuple[Need, ...]] = []
+        old: list[tuple[Need, ...]] = []
         go_lines: set[GoLine] = set()
         paths: dict[str, frozenset[str]] = {}
         location = checkout.location
@@ -205,12 +216,19 @@ class Round:
                     go_lines |= found.go_lines
                 rest = await self._read_rest(readers[tree], chosen, project, checkout, outcome)
                 rests.append(rest.needs)
+                old.append(rest.old)
+                if checkout.pins:  # A toolchain is large, so only the newest release gets its own.
+                    superseded = superseded_tags(chosen)
+                    current = [ref for ref in chosen if ref not in superseded]
+                    fetched.append(await self._read_pinned(readers[tree], to_merge, checkout))
+                    rests.insert(0, await self._read_pinned(readers[tree], current, checkout))
                 name = checkout.names[tree] or project.real_path
                 paths[name] = paths[name] | rest.paths if name in paths else rest.paths
             except UserError as error:
                 self._failures[tree] = str(error)
                 outcome.problems.append(error)
                 rests.append(project.rest)
+                old.append(project.committed.old)
         if outcome.problems:
             fetched.append(project.fetched)
             go_lines |= project.committed.go_lines
@@ -221,7 +239,7 @@ class Round:
             project.directory,
             _union(fetched)[:MAX_NEEDS],
             _union(rests)[:MAX_REST],
-            Committed(location, paths, frozenset(go_lines), _union(incoming)[:MAX_NEEDS]),
+            Committed(location, paths, frozenset(go_lines), _union(incoming)[:MAX_NEEDS], _union(old)),
         )
         return outcome
 
@@ -281,6 +299,14 @@ class Round:
             found = self._cache.fetched[key] = _Fetched(self._projects.share(needs.listed), lines)
         return found
 
+    async def _read_pinned(self, reader: CommitReader, refs: Sequence[Ref], checkout: Checkout) -> tuple[Need, ...]:
+        commits = tuple(ref.target for ref in refs)
+        pins = checkout.pins_in(reader.repository)
+        key = commits, pins, checkout.toolchain_key
+        if key not in self._pinned:
+            self._pinned[key] = await pinned_toolchains(reader, commits, pins, checkout)
+        return self._pinned[key]
+
     async def _read_rest(
         self, reader: CommitReader, refs: Sequence[Ref], project: KnownProject, checkout: Checkout, outcome: Outcome
     ) -> _Rest:
@@ -288,9 +314,12 @@ class Round:
         excluded = self._excluded(project, reader.repository.top)
         key = name, tuple(refs), excluded, checkout.toolchain_key
         if key not in self._rests:
-            tracked = await self._read_tracked(reader, refs)
+            old_refs = old_releases(refs, now=time.time())
+            tracked = await self._read_tracked(reader, [ref for ref in refs if ref not in old_refs])
+            recent = {module for commit in tracked for module in commit.modules}
+            tracked += await self._read_tracked(reader, old_refs)
             modules = await trio.to_thread.run_sync(self._choose_modules, name, tracked, excluded)
-            self._rests[key] = await self._collect(reader, modules, checkout), tracked
+            self._rests[key] = await self._collect(reader, modules, recent, checkout), tracked
         outcome.results.append(self._rests[key])
         return self._rests[key][0]
 
@@ -325,20 +354,30 @@ class Round:
         chosen = [module for module in modules if module.directory in allowed]
         return sorted(chosen, key=lambda module: (module.directory or ".") not in built)[:MAX_MODULES]
 
-    async def _collect(self, reader: CommitReader, modules: Sequence[TrackedModule], checkout: Checkout) -> _Rest:
+    async def _collect(
+        self, reader: CommitReader, modules: Sequence[TrackedModule], recent: set[TrackedModule], checkout: Checkout
+    ) -> _Rest:
         present = await reader.present_blobs(blob for module in modules for blob in module.blobs)
         modules = [module for module in modules if present.issuperset(module.blobs)]
-        unordered = hash(frozenset(modules)), checkout.toolchain_key
-        ordered = hash(tuple(modules)), checkout.toolchain_key
+        old_modules = [module for module in modules if module not in recent]
+        unordered = hash(frozenset(modules)), hash(frozenset(old_modules)), checkout.toolchain_key
+        ordered = hash(tuple(modules)), hash(tuple(old_modules)), checkout.toolchain_key
         if (rest := self._cache.rests.get(unordered) or self._cache.rests.get(ordered)) is None:
             collector = RestCollector(checkout)
-            for start in range(0, len(modules), BATCH_SIZE):
-                await collector.read(reader, modules[start : start + BATCH_SIZE])
+            await _read_in_batches(collector, reader, [module for module in modules if module in recent])
+            recent_needs = set(collector.needs())
+            await _read_in_batches(collector, reader, old_modules)
             needs = await trio.to_thread.run_sync(self._projects.share, collector.needs())
-            rest = _Rest(needs, frozenset(collector.paths))
+            old = tuple(need for need in needs if need not in recent_needs)
+            rest = _Rest(needs, frozenset(collector.paths), old)
             # The order changes whenever the user builds another module, and decides what is cut off.
             self._cache.rests[unordered if len(needs) < MAX_REST else ordered] = rest
         return rest
+
+
+async def _read_in_batches(collector: RestCollector, reader: CommitReader, modules: Sequence[TrackedModule]) -> None:
+    for start in range(0, len(modules), BATCH_SIZE):
+        await collector.read(reader, modules[start : start + BATCH_SIZE])
 
 
 def _union(lists: Sequence[tuple[Need, ...]]) -> tuple[Need, ...]:

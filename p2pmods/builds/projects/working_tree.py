@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -14,6 +14,7 @@ from weakref import WeakValueDictionary
 from p2pmods.base.errors import MalformedData, UserError, describe_error
 from p2pmods.builds.projects.needs import Needs, needs_of
 from p2pmods.builds.projects.required_files import check_consistency, toolchain_zip
+from p2pmods.builds.projects.vendored import doubtful_paths
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gocmd.project import GoFiles, load_go_mod, read_bounded, used_directories
 from p2pmods.go.gocmd.settings import GoSettings
@@ -32,11 +33,16 @@ _PROJECT_FILES: Final = ("go.mod", "go.sum", "go.work", "vendor", "vendor/module
 
 @dataclass(frozen=True)
 class Parsed:
-    """What the files of one build say, wherever they are. The `needs` lack the toolchain, which `line` decides."""
+    """What the files of one build say, wherever they are. The `needs` lack the toolchain, which `line` decides.
+
+    A vendored build needs no modules, but tidying it reads `for_tidy`. See `vendored.py` for the `doubtful` paths.
+    """
 
     needs: Needs
     line: GoLine | None
     problem: str
+    for_tidy: tuple[Need, ...] = ()
+    doubtful: frozenset[str] = frozenset()
 
 
 class TreeParser:
@@ -60,6 +66,9 @@ class TreeParser:
         except UserError as error:  # It names these very files.
             return Parsed(needs, line, _first_line(error))
         parsed = Parsed(needs, line, "")
+        if files.is_vendored:
+            for_tidy = self._share(Needs.of(project.needed_sums).listed)
+            parsed = replace(parsed, for_tidy=for_tidy, doubtful=doubtful_paths(project))
         if _content_key(files) == key:
             self._results[key] = parsed
         return parsed
@@ -102,10 +111,12 @@ def read_working_tree(
     environ: Mapping[str, str],
     installed: Callable[[], LocalGo],
     parser: TreeParser | None = None,
+    is_settled: Callable[[str], bool] = lambda _path: False,
 ) -> WorkingTree:
     """Read a project in all of its `modes`. This may block indefinitely.
 
     `installed` returns the node's own `go` command, which counts only if no mode says which one was used.
+    `is_settled` returns whether the project's settings are known to be right for a module path.
     """
     tree = WorkingTree()
     commands = {mode: mode.local_go() for mode in sorted(modes, key=lambda mode: -mode.at)}
@@ -124,9 +135,10 @@ def read_working_tree(
             if parsed.line is not None:
                 tree.go_lines.add(parsed.line)
             go = commands.get(mode) or tree.go or installed()
-            setting = mode.toolchain or GoSettings(environ).get("GOTOOLCHAIN")
-            toolchain = toolchain_zip(parsed.line, go, setting, environ)
-            tree.needs = tree.needs.union(parsed.needs).union(Needs.of(GoSum({}), toolchain=toolchain))
+            toolchains = _toolchains(directory, mode, parsed.line, go, environ)
+            tree.needs = tree.needs.union(parsed.needs).union(toolchains)
+            if parsed.for_tidy and all(map(is_settled, parsed.doubtful)):
+                tree.needs = tree.needs.union(Needs(parsed.for_tidy))
             tree.problem = tree.problem or parsed.problem
         except UserError as error:
             tree.problem = tree.problem or _first_line(error)
@@ -144,12 +156,25 @@ def read_working_tree(
     return tree
 
 
+def _toolchains(
+    directory: Path, mode: BuildMode, line: GoLine | None, go: LocalGo, environ: Mapping[str, str]
+) -> Needs:
+    """Return the toolchain of a mode, and the one that its script would choose now. Raises UserError."""
+    setting = mode.toolchain or GoSettings(environ).get("GOTOOLCHAIN")
+    needs = Needs.of(GoSum({}), toolchain=toolchain_zip(line, go, setting, environ))
+    if mode.pin is not None and (pinned := mode.pin.read(directory)):
+        needs = needs.union(Needs.of(GoSum({}), toolchain=toolchain_zip(None, go, pinned, environ)))
+    return needs
+
+
 def watched_files(directory: str, modes: Sequence[BuildMode]) -> list[str]:
     """Return the files that `read_working_tree` may read, whether or not they exist. This may block indefinitely."""
     files: list[str | Path] = [f"{directory}{os.sep}{name}" for name in _PROJECT_FILES]
     for mode in modes:
         if mode.goroot:
             files.append(f"{mode.goroot}{os.sep}VERSION")
+        if mode.pin_file:
+            files.append(f"{directory}{os.sep}{mode.pin_file}")
         with suppress(ValueError):  # It names no file.
             if mode.modfile:
                 files += [Path(directory, mode.modfile), Path(directory, mode.modfile).with_suffix(".sum")]

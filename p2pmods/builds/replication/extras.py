@@ -66,3 +66,11 @@ class Extras:
                 if (decision := decide(private if is_marked else without_mark, need.path)).is_allowed:
                     found[need] = decision
         return found
+
+    def of_old_releases(self) -> set[Need]:
+        """Return the public files that only old releases need. They are kept if they are here, but not downloaded."""
+        pairs = {(id(item.rest), id(item.committed.old)): item for item in self.projects.all()}
+        old = {need for project in pairs.values() for need in project.committed.old}
+        for project in pairs.values():
+            old -= set(project.rest).difference(project.committed.old)
+        return {need for need in old if self.privacy.counts_as_public(need.path)}

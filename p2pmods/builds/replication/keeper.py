@@ -29,6 +29,7 @@ from p2pmods.base.concurrency.request_context import FetchPurpose
 from p2pmods.base.concurrency.supervision import open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import StoreError
+from p2pmods.builds.projects.known_project import distinct
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.protocol.replication.needs import Need
@@ -54,6 +55,7 @@ if TYPE_CHECKING:
     from p2pmods.proxy.ingest.prover import Prover
     from p2pmods.sources.upstream.proxy.pacing import Pacer
 
+GLANCE_DURATION: Final = 3600  # seconds for which a detached HEAD waits for a `go` command
 _DAY: Final = 86400  # seconds
 _REVIEW_INTERVAL: Final = 3600  # seconds between checks of whether a limit still holds back extra files
 
@@ -242,7 +244,8 @@ class Keeper:
 
     def _state(self) -> object:
         review = self._is_limited() and time.time() // _REVIEW_INTERVAL
-        return self._wishes(), self._inventory.version, self._privacy.state, review
+        glances = sum(map(_is_glance, self._projects.known()))
+        return self._wishes(), self._inventory.version, self._privacy.state, review, glances
 
     def _find_missing(self) -> dict[FileKey, _Missing]:
         """Return the files to fetch: the most recent project first, and its metadata before its zips. Blocks.
@@ -254,7 +257,7 @@ class Keeper:
         required = set[Need]()
         kept: dict[Need, KeptFile] = {}
         seen: dict[object, set[Need]] = {}  # by the private patterns; projects have most files in common
-        for project in self._projects.all():
+        for project in distinct(map(_without_glance, self._projects.all())):
             known = seen.setdefault(project.settings.private, set())
             needs = set(project.needs(self._projects.platforms)) - known
             known |= needs
@@ -290,9 +293,9 @@ class Keeper:
             extra = {need: file for need, file in self._inventory.find(needs).items() if need not in kept}
             kept = kept | extra
             new = [need for need in needs if need not in kept and not self._inventory.is_refused(need.name)]
-            if demand is Demand.USED and not self._extras.used_files.is_sharing:
-                # Link what `go` has. Any other file was here once, so someone has deleted it.
-                new = [need for need in new if self._fetcher.local_files.is_held(need.key)]
+            if only_linked := self._not_downloaded(demand, new):
+                held = self._fetcher.local_files.filter_held([need.key for need in only_linked])
+                new = [need for need in new if need not in only_linked or need.key in held]
             if not new:
                 continue
             allowance[demand] = self._budget(demand) - sum(file.size for file in kept.values())
@@ -303,6 +306,13 @@ class Keeper:
                 missing.setdefault(need.key, _Missing(need.h1, False, needs[need], demand))
         self._allowance = allowance
         return missing
+
+    def _not_downloaded(self, demand: Demand, needs: Iterable[Need]) -> set[Need]:
+        """Return those extra files that are only taken from Go's module cache. Blocks."""
+        if demand is Demand.REPOSITORY:
+            return self._extras.of_old_releases().intersection(needs)
+        # Without a team, each used file was here once, so someone has deleted it.
+        return set() if self._extras.used_files.is_sharing else set(needs)
 
     async def _fetch_in_turn(self, key: FileKey, item: _Missing, wishes: object) -> None:
         demand = item.demand
@@ -359,6 +369,15 @@ class Keeper:
             # Without its checksum record, each attempt would download the large zip and then discard it.
             raise FetchFailed(str(key), FailureVerdict.UNAVAILABLE, ())
         return (await self._fetcher.get(request)).size
+
+
+def _is_glance(project: KnownProject) -> bool:
+    """Return whether the user has just checked out a tag or a commit, and may only want to read it."""
+    return bool(project.checked_out_at) and abs(time.time() - project.checked_out_at) < GLANCE_DURATION
+
+
+def _without_glance(project: KnownProject) -> KnownProject:
+    return replace(project, listed=(), build=()) if _is_glance(project) else project
 
 
 def _infos(needs: Iterable[Need]) -> Iterator[Need]:

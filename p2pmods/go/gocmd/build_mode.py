@@ -17,6 +17,7 @@ from p2pmods.base.errors import UserError
 from p2pmods.go.gocmd.project import find_go_files, read_bounded
 from p2pmods.go.gocmd.run_go import find_go, guess_goroot
 from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.go.gocmd.toolchain_pin import ToolchainPin, find_pin
 from p2pmods.go.gocmd.toolchain_selection import FIRST_SWITCHING_GO, LocalGo, local_go, newest
 from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
 
@@ -47,6 +48,8 @@ class BuildMode:
     goprivate: str = ""
     gonoproxy: str = ""
     goenv: str = ""
+    pin_file: str = ""  # see `pin`
+    pin_prefix: str = ""
     proxies: str = field(default="", compare=False)  # the `local_proxies` of the GOPROXY in its environment
     module_cache: str = field(default="", compare=False)
     at: float = field(default=0.0, compare=False)
@@ -63,6 +66,7 @@ class BuildMode:
         if files.module_root is not None:
             modfile = os.path.normpath(files.root.absolute()).removeprefix(f"{files.directory}{os.sep}")
         proxies = local_proxies(environ.get("GOPROXY", ""))
+        pin = find_pin(files.directory, environ.get("GOTOOLCHAIN", "")) or ToolchainPin()
         return cls(
             work=work,
             modfile=modfile,
@@ -74,6 +78,8 @@ class BuildMode:
             goprivate=environ.get("GOPRIVATE", ""),
             gonoproxy=environ.get("GONOPROXY", ""),
             goenv=environ.get("GOENV", ""),
+            pin_file=pin.file,
+            pin_prefix=pin.prefix,
             module_cache=GoSettings(environ).emulate_go_env()["GOMODCACHE"],
             proxies="" if proxies == WRAPPER_PROXY else proxies,  # The next build may not have the wrapper.
         )
@@ -107,6 +113,11 @@ class BuildMode:
             "GOENV": self.goenv,
             "GOMODCACHE": self.module_cache,
         }
+
+    @property
+    def pin(self) -> ToolchainPin | None:
+        """The line from which a script seems to have taken GOTOOLCHAIN."""
+        return ToolchainPin(self.pin_file, self.pin_prefix) if self.pin_file else None
 
     def local_go(self) -> LocalGo | None:
         """Return the `go` command of such a build, which may have been upgraded or removed since. Blocks."""

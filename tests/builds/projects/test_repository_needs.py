@@ -12,6 +12,8 @@ from p2pmods.builds.projects import refs, repository_needs
 from p2pmods.builds.projects.needs import Needs
 from p2pmods.builds.projects.refs import Ref, worth_keeping
 from p2pmods.builds.projects.registry import BuildSettings
+from p2pmods.go.gocmd.arguments import GoCommand
+from p2pmods.go.gocmd.build_mode import BuildMode
 from simulations.virtual.git_repos import git
 from tests.builds.projects.desk import contents, module
 from tests.builds.projects.samples import write_files
@@ -140,3 +142,42 @@ async def test_branches_count_again_once_the_clock_is_back(desk, monkeypatch):
         patch.setattr("time.time", lambda: 2 * NOW)
         assert await desk.versions("rest") == [1]
     assert await desk.versions("rest") == [1, 2]
+
+
+async def test_go_work_sum_adds_only_the_zips_that_may_replace_a_requirement(desk):
+    path = module(5)["go.sum"].split()[0]
+    stray = module(9)["go.sum"].replace(path, "example.org/stray")
+    files = {**module(5), "go.work": "go 1.21\nuse .\n", "go.work.sum": module(4, 6)["go.sum"] + stray}
+    files["go.mod"] = f"module example.com/main\ngo 1.21\nrequire {path} v1.5.0\n"
+    desk.start(files)
+    assert [await desk.versions(which) for which in ("listed", "fetched", "rest")] == [[5, 6]] * 3
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "setting", "follows"),
+    [
+        (".go-version", "{}\n", "go1.99.1", True),
+        (".go-version", "\ufeff{}\r\n", "go1.99.1+auto", True),
+        (".tool-versions", "helm 1.2.3\ngolang {}\n", "go1.99.1", True),
+        ("Makefile", "LINT := v1.99.1\nexport GOTOOLCHAIN ?= go{}\n", "go1.99.1", True),
+        (".go-version", "{}\n", "go1.99.0", False),
+    ],
+)
+async def test_toolchain_that_a_script_takes_from_a_file_follows_that_file(desk, name, text, setting, follows):
+    async def patches(which):
+        await desk.follower.check()
+        needs = getattr(desk.projects.all()[0], which)
+        return {int(need.name.split(".")[-3]) for need in needs if "-go1.99." in need.name}
+
+    desk.start({**module(1, prefix="server/"), name: text.format("1.99.1")}, project="server")
+    command = GoCommand(desk.clone / "server", ["build"], {"GOTOOLCHAIN": setting, "GOENV": "off"})
+    mode = BuildMode.of(command, command.find_files())
+    desk.projects.use(str(command.directory), BuildSettings(toolchain=setting), mode=mode)
+    desk.projects.use(str(command.directory), BuildSettings())  # A plain build does not undo that.
+    for patch, ref in enumerate(["tag v1.0.0", "tag v1.1.0", "branch release", "status"], 2):
+        desk.commit({name: text.format(f"1.99.{patch}")})
+        git(desk.remote, *ref.split())
+    git(desk.clone, "fetch", "-q")
+    assert (await patches("fetched"), await patches("rest")) == (({5}, {1, 3, 4, 5}) if follows else (set(), set()))
+    git(desk.clone, "merge", "-q")
+    assert await patches("build") == ({1, 5} if follows else {0})

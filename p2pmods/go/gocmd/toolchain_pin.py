@@ -1,0 +1,80 @@
+"""Finds the file from which a project's scripts take GOTOOLCHAIN, such as `.go-version`.
+
+No script is run or interpreted. If a command's GOTOOLCHAIN names a release, and a line of a likely file has the same
+one, that line is taken to choose the toolchain in other commits too.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from p2pmods.base.errors import UserError
+from p2pmods.go.gocmd.project import read_bounded
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+MAX_FILE_SIZE: Final = 256 << 10  # bytes
+MAX_FILES: Final = 32  # that are searched
+_RELEASE: Final = r"1\.[0-9]{1,3}(?:\.|rc)[0-9]{1,3}"
+_SETTING: Final = re.compile(rf"go({_RELEASE})(\+auto)?")
+_LINE: Final = re.compile(rf"^([^#\0\n0-9]{{0,100}})({_RELEASE})(?![0-9.])", re.MULTILINE)
+_NAMES: Final = (  # the most likely ones first
+    re.compile(r"(?i)\.?(go(lang)?[-_.]?(version|toolchain)|tool-versions|versions)(\.[a-z]+)?"),
+    re.compile(r"(?i)(GNU)?makefile|justfile|taskfile\.ya?ml|\.?mise\.toml|go\.env|\.envrc|.+\.mk"),
+    re.compile(r"go\.work"),
+    re.compile(r"go\.mod"),
+)
+
+
+class ToolchainPin(NamedTuple):
+    """A `file`, relative to the project's directory, and the `prefix` of the release on its line."""
+
+    file: str = ""
+    prefix: str = ""
+
+    def setting_in(self, content: bytes) -> str | None:
+        """Return the GOTOOLCHAIN that a version of the file asks for, or None if it lacks the line."""
+        return next((f"go{release}" for prefix, release in _lines(content) if prefix == self.prefix), None)
+
+    def read(self, directory: Path) -> str | None:
+        """Like `setting_in`, for the working tree of the project in `directory`. Blocks."""
+        return self.setting_in(_read(directory / self.file))
+
+
+def find_pin(directory: Path, setting: str) -> ToolchainPin | None:
+    """Return the line that has the release in GOTOOLCHAIN, for the project in `directory`. Blocks."""
+    if (named := _SETTING.fullmatch(setting)) is None:
+        return None
+    root = Path(os.path.realpath(directory))
+    for path in _likely_files(root)[:MAX_FILES]:
+        for prefix, release in _lines(_read(path)):
+            if release == named[1] and not prefix.endswith("v"):  # That would be a module's version.
+                return ToolchainPin(Path(os.path.relpath(path, root)).as_posix(), prefix)
+    return None
+
+
+def _likely_files(root: Path) -> list[Path]:
+    """Return the candidates in `root` and at the top of its repository."""
+    top = next((parent for parent in (root, *root.parents) if os.path.lexists(parent / ".git")), root)
+    paths = []
+    for directory in dict.fromkeys((root, top)):
+        with suppress(OSError):
+            paths += sorted(directory.iterdir())
+    return [path for names in _NAMES for path in paths if names.fullmatch(path.name) and path.name.isprintable()]
+
+
+def _lines(content: bytes) -> Iterator[tuple[str, str]]:
+    text = content[:MAX_FILE_SIZE].decode("utf-8-sig", errors="replace")
+    return (("".join(line[1].split()), line[2]) for line in _LINE.finditer(text))
+
+
+def _read(path: Path) -> bytes:
+    try:
+        return read_bounded(path, MAX_FILE_SIZE)
+    except UserError:
+        return b""

@@ -1,0 +1,111 @@
+"""In repositories of the shapes that real ones have, the node downloads what people run and little else."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from p2pmods.builds.replication import keeper
+from p2pmods.go.gomod.module import ModuleVersion
+from simulations.virtual.git_repos import git
+from tests.builds.projects.samples import make_quick, project_files, write_files
+from tests.builds.replication.releases import WITH_GIT, release
+from tests.builds.replication.replicas import GADGET, has
+from tests.polling import wait_until
+from tests.world import WIDGET
+
+pytestmark = pytest.mark.posix("the tests run Git with a Unix PATH")
+
+MIT = "Permission is hereby granted, free of charge"
+
+
+@pytest.fixture
+def plans(world, monkeypatch):
+    """The zips that each plan of a keeper has found missing."""
+    make_quick(world)
+    found, find_missing = [], keeper.Keeper._find_missing
+
+    def record(self):
+        version = self._projects.version
+        missing = find_missing(self)
+        found.append((version, {key.module for key in missing if key.kind.value == "zip"}))
+        return missing
+
+    monkeypatch.setattr(keeper.Keeper, "_find_missing", record)
+    return found
+
+
+async def settle(node, plans):
+    """Wait until the node has planned for the present files, and return all zips that it has ever wanted."""
+    reports = node.node.commands.projects
+    await reports.follower.check()
+    await wait_until(lambda: plans and plans[-1][0] == reports.projects.version)
+    return set().union(*(zips for _, zips in plans))
+
+
+async def use(node, directory, action="use", **request):
+    await node.control("POST", "projects", {"action": action, "project": str(directory), **request})
+
+
+def with_releases(world, *ages):
+    """Create a repository with releases of these ages in days. Return it, and the module of each and of main."""
+    modules = [world.publish(ModuleVersion(WIDGET.path, f"v1.{number}.0")) for number in range(len(ages) + 1)]
+    shop = world.directory / release(world, *modules)
+    git(shop, "tag", "-d", modules[-1].version)
+    for module, age in zip(modules, ages, strict=False):
+        date = f"{int(time.time()) - age * 86400} +0000"
+        git(shop, "tag", "-fm", "release", module.version, module.version, GIT_COMMITTER_DATE=date)
+    return shop, modules
+
+
+@pytest.mark.parametrize(("ages", "skipped"), [((400, 100, 80, 10), 2), ((500, 400), 1)])
+async def test_old_releases_stay_protected_but_are_not_downloaded(world, plans, ages, skipped):
+    shop, modules = with_releases(world, *ages)
+    for _ in range(2):  # The second node starts from the saved list.
+        async with world.node(replicate="own", environ=WITH_GIT) as node:
+            await use(node, shop)
+            assert await settle(node, plans) == set(modules[skipped:])
+            assert f"{modules[0]}.zip" in {need.name for need in node.node.commands.projects.last_copies.needed()}
+
+
+@pytest.mark.parametrize("ending", ["command", "time"])
+async def test_checked_out_tag_is_downloaded_once_it_is_more_than_a_glance(world, plans, monkeypatch, ending):
+    shop, modules = with_releases(world, 400, 300, 10)
+    async with world.node(replicate="own", environ=WITH_GIT) as node:
+        await use(node, shop)
+        await settle(node, plans)
+        for module in modules[:2]:
+            git(shop, "checkout", "-q", module.version)
+            assert await settle(node, plans) == set(modules[2:])
+        if ending == "command":
+            await use(node, shop)
+        else:
+            monkeypatch.setattr(keeper, "GLANCE_DURATION", 0)
+        await wait_until(lambda: has(node, modules[1]))
+        assert not has(node, modules[0])
+
+
+@pytest.mark.parametrize(
+    ("text", "action", "patterns", "is_kept"),
+    [
+        (MIT, "use", "", True),
+        ("All rights reserved.", "use", "", False),
+        ("All rights reserved.", "use", GADGET.path, True),
+        ("All rights reserved.", "add", "", True),
+    ],
+)
+async def test_vendored_modules_are_kept_unless_one_may_be_private(world, plans, text, action, patterns, is_kept):
+    modules = world.publish(GADGET), world.publish()
+    vendor = {
+        "vendor/modules.txt": "".join(
+            f"# {item.path} {item.version}\n## explicit\n{item.path}\n" for item in modules
+        ),
+        f"vendor/{WIDGET.path}/LICENSE": MIT,
+        f"vendor/{GADGET.path}/LICENSE.txt": text,
+    }
+    shop = write_files(world.directory / "shop", project_files(world, *modules) | vendor)
+    async with world.node(replicate="own") as node:
+        await use(node, shop, action, private=[dict.fromkeys(("private", "no_proxy", "no_sumdb"), patterns)])
+        assert (WIDGET in await settle(node, plans)) == is_kept
+        assert (await node.status())["projects"]["ready"] == 1
