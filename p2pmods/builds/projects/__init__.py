@@ -5,6 +5,9 @@ working tree and `repository_needs.py` for commits. `used_files.py` records the 
 `inventory.py` knows which needed files the node has, and `reports.py` reports on them. `p2pmods.builds.replication`
 fetches the rest.
 
+`needs.py` and `committed_needs.py` choose among the files in go.sum. `vendored.py` and `large_graphs.py` find the
+exceptions.
+
 `location.py` finds the repository of a project or a command, and `exclusions.py` has the local and the removed ones.
 `source_trees.py` finds the modules of a directory or a commit for `p2pmods get`.
 
