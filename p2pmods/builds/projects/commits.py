@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.repository import Repository
 
 MAX_OUTPUT: Final = 2 * MAX_GO_SUM  # bytes of all files that are read from one commit
+MAX_WORKSPACES: Final = 32  # in one commit, for which the zips in go.work.sum are considered
 _REF_FIELDS: Final = ("refname", "objectname", "creatordate:unix", "authoremail", "HEAD", "upstream")
 MODULE_FILES: Final = (":(glob)**/*.mod", ":(glob)**/*.sum", ":(glob)**/go.work", ":(glob)**/vendor/modules.txt")
 _NO_TESTDATA: Final = ":(glob,exclude)**/testdata/**"
@@ -102,14 +103,17 @@ class CommitReader:
     async def tracked_modules(self, commit: str) -> list[TrackedModule]:
         """Return the modules and workspaces in `commit` outside `testdata`, including those for `-modfile`."""
         blobs = await self.tracked_files(commit, MODULE_FILES)
+        mods = {path: blob for path, blob in blobs.items() if posixpath.basename(path) == "go.mod"}
+        workspaces = [path for path in blobs if posixpath.basename(path) == "go.work" and f"{path}.sum" in blobs]
+        members: dict[str, tuple[str, ...]] = dict.fromkeys(workspaces, ())
+        members |= {path: _below(posixpath.dirname(path), mods) for path in workspaces[:MAX_WORKSPACES]}
         modules = []
         for path, blob in blobs.items():
             directory, name = posixpath.split(path)
             sum_blob = blobs.get(f"{path.removesuffix('.mod')}.sum", "")
             if name in ("go.mod", "go.work"):
                 is_vendored = _join(directory, "vendor/modules.txt") in blobs
-                members = _mods_below(directory, blobs) if name == "go.work" and sum_blob else None
-                modules.append(TrackedModule(directory, blob, "" if is_vendored else sum_blob, members))
+                modules.append(TrackedModule(directory, blob, "" if is_vendored else sum_blob, members.get(path)))
             elif name.endswith(".mod") and sum_blob:
                 modules.append(TrackedModule(directory, blob, sum_blob))
         return modules
@@ -176,9 +180,9 @@ class CommitReader:
         return done.stdout
 
 
-def _mods_below(directory: str, blobs: Mapping[str, str]) -> tuple[str, ...]:
+def _below(directory: str, blobs: Mapping[str, str]) -> tuple[str, ...]:
     prefix = directory and f"{directory}/"
-    below = (path for path in blobs if path.startswith(prefix) and posixpath.basename(path) == "go.mod")
+    below = (path for path in blobs if path.startswith(prefix))
     return tuple(blobs[path] for path in islice(below, MAX_USES))
 
 

@@ -13,7 +13,7 @@ from p2pmods.base.errors import MalformedData, UserError
 from p2pmods.builds.projects.location import module_paths
 from p2pmods.builds.projects.needs import Needs
 from p2pmods.builds.projects.required_files import toolchain_for, toolchain_zip
-from p2pmods.go.gocmd.project import MAX_USES, load_go_sum, without_replaced, without_stray_zips
+from p2pmods.go.gocmd.project import MAX_USES, in_workspace, load_go_sum, without_replaced, without_stray_zips
 from p2pmods.go.gocmd.toolchain_selection import deciding_line
 from p2pmods.go.gomod.h1 import GoSum
 from p2pmods.go.gomod.modfile import parse_go_mod
@@ -47,12 +47,17 @@ class RestCollector:
         self.paths: set[str] = set()  # of the modules themselves
         self._toolchains = toolchains
         self._parse_mod = lru_cache(MAX_USES)(partial(parse_go_mod, is_main=True))
+        self._strays: set[Need] = set()
         self._lines: set[bytes] = set()
         self._needs: dict[Need, bool] = {}  # whether a build reads each
 
     def needs(self) -> tuple[Need, ...]:
         """Return the needs. Zips that go.sum lists only for the tests of dependencies come last."""
         return tuple(sorted(self._needs, key=lambda need: need.is_zip and not self._needs[need]))[:MAX_REST]
+
+    def add_stray_zips(self) -> None:
+        """Add the zips of go.work.sum that no go.mod requires. A dependency that the workspace upgrades may."""
+        self._needs |= dict.fromkeys(sorted(self._strays.difference(self._needs)), False)
 
     async def read(self, reader: CommitReader, modules: Sequence[TrackedModule]) -> None:
         """Add the needs of `modules`. One that is too large or malformed does not affect the others."""
@@ -92,7 +97,9 @@ class RestCollector:
             parsed = self._parse_mod(blobs.get(work.mod_blob, b""))
             sums = without_replaced(load_go_sum(blobs.get(work.sum_blob, b""), "go.work.sum"), [parsed, *mods])
             _, toolchain = toolchain_for(parsed, [], self._toolchains.environ, self._toolchains.local_go())
-            needs = Needs.of(without_stray_zips(sums, GoSum({}), mods), toolchain=toolchain)
+            needs = Needs.of(without_stray_zips(sums, GoSum({}), in_workspace(parsed, mods)), toolchain=toolchain)
+            if len(self._strays) < MAX_REST:
+                self._strays.update(set(Needs.of(sums).listed).difference(needs.listed))
             self._needs |= dict.fromkeys(needs.listed, True)
 
 
@@ -109,6 +116,8 @@ def needs_in(files: Mapping[str, bytes], toolchains: ToolchainChoice) -> tuple[N
         raise UserError(str(error)) from error
     mods = [mod for name, mod in parsed.items() if name.endswith("go.mod")]
     work = next((mod for name, mod in parsed.items() if name.endswith("go.work")), None)
+    if work is not None:
+        mods = in_workspace(work, mods)
     lines = b"\n".join(data for name, data in files.items() if name.endswith(".sum"))
     sums = without_replaced(load_go_sum(lines, "go.sum"), parsed.values())
     if any(name.endswith("go.work.sum") for name in files):
@@ -123,9 +132,12 @@ def needs_in(files: Mapping[str, bytes], toolchains: ToolchainChoice) -> tuple[N
 async def pinned_toolchains(
     reader: CommitReader, commits: Sequence[str], pins: Sequence[ToolchainPin], toolchains: ToolchainChoice
 ) -> tuple[Need, ...]:
-    """Return the toolchains that `pins` name in `commits`. Their files are relative to the top. Raises UserError."""
+    """Return the toolchains that `pins` name in `commits`. Their files are relative to the top."""
     names = [(f"{commit}:{pin.file}", pin) for commit in commits for pin in pins]
-    contents = await reader.objects([name for name, _ in names])
+    contents: dict[str, bytes] = {}
+    for name, _ in names:
+        with suppress(UserError):  # A partial clone lacks the files that it has never checked out.
+            contents |= await reader.objects([name])
 
     def find() -> tuple[Need, ...]:
         settings = dict.fromkeys(pin.setting_in(contents.get(name, b"")) for name, pin in names)

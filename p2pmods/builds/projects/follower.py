@@ -217,7 +217,7 @@ class Follower:
         return is_same and not any(map(has_changed, followed.tree))
 
     def _inputs(self, project: KnownProject) -> object:
-        return project.modes, project.settings, project.is_added, self._projects.exclusions
+        return project.modes, project.settings, project.is_confirmed, self._projects.exclusions
 
     def _state(self, project: KnownProject) -> object:
         """Return a value that changes if a command or a timeout has changed what is known about the project."""

@@ -37,7 +37,7 @@ class Committed:
     modules: Mapping[str, frozenset[str]] = field(default_factory=dict)
     go_lines: frozenset[GoLine] = frozenset()  # those that choose the toolchains of the fetched commits
     incoming: tuple[Need, ...] = ()  # those of the `fetched` needs that the upstream of the current branch has
-    old: tuple[Need, ...] = ()  # those of the `rest` that only old releases need
+    old: tuple[Need, ...] = ()  # those of the `rest` that only old releases need, or only go.work.sum lists
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +68,7 @@ class KnownProject:
     location: Location = field(default=UNKNOWN, kw_only=True)
     committed: Committed = field(default_factory=Committed, kw_only=True)
     is_added: bool = False  # by `p2pmods projects add`, so it never rests
+    is_confirmed: bool = field(default=False, kw_only=True)  # its `settings` are those for downloading its modules
     is_local: bool = False  # an exclusion covers it
     real_path: str = ""
     id: bytes = field(default_factory=lambda: secrets.token_bytes(ID_SIZE))
@@ -91,7 +92,7 @@ class KnownProject:
 
     def is_settled(self, path: str) -> bool:
         """Return whether its `settings` can be trusted to keep `path` private if it is."""
-        return self.is_added or any(lists.hides(path) for lists in self.settings.private)
+        return self.is_confirmed or any(lists.hides(path) for lists in self.settings.private)
 
     @property
     def needs_key(self) -> object:

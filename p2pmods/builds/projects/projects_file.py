@@ -128,6 +128,7 @@ def _encode_use(project: KnownProject) -> dict[str, Any]:
         "real_path": project.real_path,
         "id": project.id.hex(),
         "added": project.is_added,
+        "settings_confirmed": project.is_confirmed,
         "local": project.is_local,
         "private": encode_lists(project.settings.private),
         "toolchain": project.settings.toolchain,
@@ -242,6 +243,7 @@ def _parse(journal: Path, saved: Any) -> Saved:
             expired_modes=tuple(map(BuildMode.from_json, item.get("expired_modes", ()))),
             go_lines=_parse_go_lines(item.get("go_lines", ())),
             problem=str(item.get("problem", "")),
+            is_confirmed=bool(item.get("settings_confirmed")),
             checked_out_at=float(item.get("checked_out_at", 0)),
             location=location,
             committed=Committed(

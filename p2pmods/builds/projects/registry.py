@@ -216,7 +216,7 @@ class Projects:
                 self.exclusions.confirmed,
             ):
                 self._set_exclusions(exclusions, must_save=True)
-            self._touch(replace(known, is_added=True), settings, needs, mode, must_save=True)
+            self._touch(replace(known, is_added=True, is_confirmed=True), settings, needs, mode, must_save=True)
 
     def _check_room_to_add(self, new: KnownProject) -> None:
         added = [new.repository, *(project.repository for project in self.known() if project.is_added)]

@@ -367,6 +367,7 @@ class Round:
             await _read_in_batches(collector, reader, [module for module in modules if module in recent])
             recent_needs = set(collector.needs())
             await _read_in_batches(collector, reader, old_modules)
+            collector.add_stray_zips()
             needs = await trio.to_thread.run_sync(self._projects.share, collector.needs())
             old = tuple(need for need in needs if need not in recent_needs)
             rest = _Rest(needs, frozenset(collector.paths), old)

@@ -87,10 +87,16 @@ def check_consistency(project: Project) -> None:
         raise UserError(f"{files.root}: missing go.sum entry for {unlisted}\nhint: run `go mod tidy` first")
 
 
+def read_vendor_list(files: GoFiles) -> str:
+    """Return the text of vendor/modules.txt, or "" if there is none. Raises UserError."""
+    path = files.directory / "vendor" / "modules.txt"
+    return read_bounded(path, MAX_GO_MOD).decode(errors="replace") if path.exists() else ""
+
+
 def _check_vendor(project: Project) -> None:
     """Compare the requirements and replacements with modules.txt, like modload.checkVendorConsistency."""
     files, path = project.files, project.files.directory / "vendor" / "modules.txt"
-    lines = read_bounded(path, MAX_GO_MOD).decode(errors="replace").splitlines() if path.exists() else []
+    lines = read_vendor_list(files).splitlines()
     vendored = {line.removeprefix("# ").partition(" => ")[0] for line in lines}
     explicit = {line[2:].partition(" => ")[0] for line, after in pairwise(lines) if after.startswith("## explicit")}
     required = {f"{module.path} {module.version}" for mod in project.mods for module in mod.requires}

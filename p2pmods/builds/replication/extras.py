@@ -67,8 +67,8 @@ class Extras:
                     found[need] = decision
         return found
 
-    def of_old_releases(self) -> set[Need]:
-        """Return the public files that only old releases need. They are kept if they are here, but not downloaded."""
+    def rarely_needed(self) -> set[Need]:
+        """Return the public files in `Committed.old`. They are kept if they are here, but not downloaded."""
         pairs = {(id(item.rest), id(item.committed.old)): item for item in self.projects.all()}
         old = {need for project in pairs.values() for need in project.committed.old}
         for project in pairs.values():

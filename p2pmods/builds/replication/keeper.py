@@ -128,6 +128,7 @@ class Keeper:
         self._planned_state: object = None
         self._queue: deque[FileKey] = deque()
         self._in_flight: dict[FileKey, _Missing] = {}
+        self._yielding: dict[FileKey, trio.CancelScope] = {}  # the optional files that still wait for their turn
         self._arrived: set[FileKey] = set()  # since the last time that nothing was in flight
         self._attempts: dict[FileKey, _Attempts] = {}
         self._allowance: dict[Demand, float] = {}  # the bytes that may still be fetched for each kind of extra files
@@ -176,6 +177,9 @@ class Keeper:
         problem = self._gate.problem(for_others=False) if due else None
         self.problem = problem if any(self._missing[key].demand is Demand.OWN for key in due) else None
         self._queue = deque(key for key in due if key not in self._in_flight and problem is None)
+        if any(self._missing[key].is_required for key in self._queue):
+            for scope in self._yielding.values():
+                scope.cancel()
         return min(times.values(), default=math.inf)
 
     def _start_queued(self, tasks: Tasks) -> None:
@@ -191,13 +195,18 @@ class Keeper:
                 tasks.start_soon(self._download, tasks, key, self._planned_wishes)
 
     async def _download(self, tasks: Tasks, key: FileKey, wishes: object) -> None:
+        item = self._in_flight[key]
         try:
-            async with self._pacer.turn(unless=partial(self._needs_no_proxy, wishes, key)):
-                await self._fetch_in_turn(key, self._in_flight[key], wishes)
+            with trio.CancelScope() as scope:
+                if not item.is_required:
+                    self._yielding[key] = scope
+                async with self._pacer.turn(unless=partial(self._needs_no_proxy, wishes, key)):
+                    await self._fetch_in_turn(key, item, wishes)
         except StoreError:  # The disk check reports it.
             self._queue.clear()
         finally:
             del self._in_flight[key]
+            self._yielding.pop(key, None)
         self._start_queued(tasks)
 
     def _is_wanted(self, item: _Missing, wishes: object) -> bool:
@@ -310,7 +319,7 @@ class Keeper:
     def _not_downloaded(self, demand: Demand, needs: Iterable[Need]) -> set[Need]:
         """Return those extra files that are only taken from Go's module cache. Blocks."""
         if demand is Demand.REPOSITORY:
-            return self._extras.of_old_releases().intersection(needs)
+            return self._extras.rarely_needed().intersection(needs)
         # Without a team, each used file was here once, so someone has deleted it.
         return set() if self._extras.used_files.is_sharing else set(needs)
 
@@ -319,6 +328,8 @@ class Keeper:
         if not self._is_wanted(item, wishes):
             return
         problem = await self._gate.wait_turn(for_others=demand is Demand.KEPT_FOR_TEAM)
+        self._yielding.pop(key, None)
+        await trio.lowlevel.checkpoint_if_cancelled()  # A file that has yielded must not count as attempted.
         if demand is Demand.OWN:
             self.problem = problem
         # Decide again, because a command may have overruled the project's patterns during the wait.
@@ -377,7 +388,7 @@ def _is_glance(project: KnownProject) -> bool:
 
 
 def _without_glance(project: KnownProject) -> KnownProject:
-    return replace(project, listed=(), build=()) if _is_glance(project) else project
+    return replace(project, listed=project.fetched, build=()) if _is_glance(project) else project
 
 
 def _infos(needs: Iterable[Need]) -> Iterator[Need]:

@@ -78,31 +78,14 @@ class GoFiles:
 
     def read(self, limit: int = MAX_GO_MOD) -> Project:
         """Read and parse the files. Raises UserError if one is unreadable or a go.mod exceeds `limit` bytes."""
-        mods = self._read_mods(limit)
+        mods = [load_go_mod(path, limit) for path in self.mods]
+        if self.work is not None:
+            mods = in_workspace(load_go_mod(self.work), mods)
         sums = read_sums(self.sums, mods)
         of_modules = [path for path in self.sums if path != Path(f"{self.work}.sum")]
         if len(of_modules) == len(self.sums):
             return Project(self, mods, sums, sums)
         return Project(self, mods, sums, without_stray_zips(sums, read_sums(of_modules, mods), mods))
-
-    def _read_mods(self, limit: int) -> list[ModFile]:
-        """Return the main modules, each with all the replacements that apply to it (see modload.replacementFrom).
-
-        In a workspace, the replacements in go.work take precedence, and those in each module apply to all modules.
-        """
-        mods = [load_go_mod(path, limit) for path in self.mods]
-        if self.work is None:
-            return mods
-        work_replaces = load_go_mod(self.work).replaces
-        overridden = {(item.old_path, item.old_version) for item in work_replaces}
-        others = (
-            item
-            for mod in mods
-            for item in mod.replaces
-            if overridden.isdisjoint({(item.old_path, None), (item.old_path, item.old_version)})
-        )
-        replaces = (*work_replaces, *others)
-        return [replace(mod, replaces=replaces) for mod in mods]
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,6 +125,22 @@ class Project:
     def directory(self) -> str | None:
         """The directory under which a node records the project, or None if it is vendored or has no go.mod."""
         return str(self.files.directory) if self.mods and not self.files.is_vendored else None
+
+
+def in_workspace(work: ModFile, mods: Sequence[ModFile]) -> list[ModFile]:
+    """Return the main modules, each with all the replacements that apply to it (see modload.replacementFrom).
+
+    The replacements in go.work take precedence, and those in each module apply to all modules.
+    """
+    overridden = {(item.old_path, item.old_version) for item in work.replaces}
+    others = (
+        item
+        for mod in mods
+        for item in mod.replaces
+        if overridden.isdisjoint({(item.old_path, None), (item.old_path, item.old_version)})
+    )
+    replaces = (*work.replaces, *others)
+    return [replace(mod, replaces=replaces) for mod in mods]
 
 
 def is_vendored(root: Path, directory: Path | None = None) -> bool:

@@ -10,19 +10,17 @@ import os
 import re
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from p2pmods.base.errors import UserError
 from p2pmods.go.gocmd.project import read_bounded
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
 MAX_FILE_SIZE: Final = 256 << 10  # bytes
 MAX_FILES: Final = 32  # that are searched
+_SCRIPT_DIRECTORIES: Final = ("build", "hack", "make", "scripts")
 _RELEASE: Final = r"1\.[0-9]{1,3}(?:\.|rc)[0-9]{1,3}"
 _SETTING: Final = re.compile(rf"go({_RELEASE})(\+auto)?")
-_LINE: Final = re.compile(rf"^([^#\0\n0-9]{{0,100}})({_RELEASE})(?![0-9.])", re.MULTILINE)
+_LINE: Final = re.compile(rf"^([^#\0\n]{{0,100}}?)(?<![0-9.])({_RELEASE})(?![0-9.])", re.MULTILINE)
 _NAMES: Final = (  # the most likely ones first
     re.compile(r"(?i)\.?(go(lang)?[-_.]?(version|toolchain)|tool-versions|versions)(\.[a-z]+)?"),
     re.compile(r"(?i)(GNU)?makefile|justfile|taskfile\.ya?ml|\.?mise\.toml|go\.env|\.envrc|.+\.mk"),
@@ -39,7 +37,8 @@ class ToolchainPin(NamedTuple):
 
     def setting_in(self, content: bytes) -> str | None:
         """Return the GOTOOLCHAIN that a version of the file asks for, or None if it lacks the line."""
-        return next((f"go{release}" for prefix, release in _lines(content) if prefix == self.prefix), None)
+        release = _releases(content).get(self.prefix)
+        return release and f"go{release}"
 
     def read(self, directory: Path) -> str | None:
         """Like `setting_in`, for the working tree of the project in `directory`. Blocks."""
@@ -52,25 +51,29 @@ def find_pin(directory: Path, setting: str) -> ToolchainPin | None:
         return None
     root = Path(os.path.realpath(directory))
     for path in _likely_files(root)[:MAX_FILES]:
-        for prefix, release in _lines(_read(path)):
+        for prefix, release in _releases(_read(path)).items():
             if release == named[1] and not prefix.endswith("v"):  # That would be a module's version.
                 return ToolchainPin(Path(os.path.relpath(path, root)).as_posix(), prefix)
     return None
 
 
 def _likely_files(root: Path) -> list[Path]:
-    """Return the candidates in `root` and at the top of its repository."""
+    """Return the candidates in `root`, at the top of its repository, and where scripts usually are."""
     top = next((parent for parent in (root, *root.parents) if os.path.lexists(parent / ".git")), root)
     paths = []
-    for directory in dict.fromkeys((root, top)):
+    for directory in dict.fromkeys((root, top, *(top / name for name in _SCRIPT_DIRECTORIES))):
         with suppress(OSError):
             paths += sorted(directory.iterdir())
     return [path for names in _NAMES for path in paths if names.fullmatch(path.name) and path.name.isprintable()]
 
 
-def _lines(content: bytes) -> Iterator[tuple[str, str]]:
+def _releases(content: bytes) -> dict[str, str]:
+    """Return the release after each prefix, unless lines with that prefix disagree."""
     text = content[:MAX_FILE_SIZE].decode("utf-8-sig", errors="replace")
-    return (("".join(line[1].split()), line[2]) for line in _LINE.finditer(text))
+    found: dict[str, set[str]] = {}
+    for prefix, release in _LINE.findall(text):
+        found.setdefault("".join(prefix.split()), set()).add(release)
+    return {prefix: min(releases) for prefix, releases in found.items() if len(releases) == 1}
 
 
 def _read(path: Path) -> bytes:

@@ -150,7 +150,10 @@ async def test_go_work_sum_adds_only_the_zips_that_may_replace_a_requirement(des
     files = {**module(5), "go.work": "go 1.21\nuse .\n", "go.work.sum": module(4, 6)["go.sum"] + stray}
     files["go.mod"] = f"module example.com/main\ngo 1.21\nrequire {path} v1.5.0\n"
     desk.start(files)
-    assert [await desk.versions(which) for which in ("listed", "fetched", "rest")] == [[5, 6]] * 3
+    assert [await desk.versions(which) for which in ("listed", "fetched")] == [[5, 6]] * 2
+    assert {need.key.module.version for need in desk.projects.all()[0].committed.old} == {"v1.4.0", "v1.9.0"}
+    desk.push_and_fetch({"go.work": f"{files['go.work']}replace {path} => example.org/stray v1.9.0\n"})
+    assert await desk.versions("fetched") == [9]
 
 
 @pytest.mark.parametrize(
@@ -159,6 +162,8 @@ async def test_go_work_sum_adds_only_the_zips_that_may_replace_a_requirement(des
         (".go-version", "{}\n", "go1.99.1", True),
         (".go-version", "\ufeff{}\r\n", "go1.99.1+auto", True),
         (".tool-versions", "helm 1.2.3\ngolang {}\n", "go1.99.1", True),
+        ("build/common.mk", "K8S_GO_VERSION = {}\n", "go1.99.1", True),
+        ("versions.yaml", "- version: 1.99.7\n- version: {}\n", "go1.99.1", False),
         ("Makefile", "LINT := v1.99.1\nexport GOTOOLCHAIN ?= go{}\n", "go1.99.1", True),
         (".go-version", "{}\n", "go1.99.0", False),
     ],
@@ -180,4 +185,4 @@ async def test_toolchain_that_a_script_takes_from_a_file_follows_that_file(desk,
     git(desk.clone, "fetch", "-q")
     assert (await patches("fetched"), await patches("rest")) == (({5}, {1, 3, 4, 5}) if follows else (set(), set()))
     git(desk.clone, "merge", "-q")
-    assert await patches("build") == ({1, 5} if follows else {0})
+    assert await patches("build") == ({1, 5} if follows else {int(setting[-1])})

@@ -10,6 +10,7 @@ import trio
 
 from p2pmods.base.concurrency.request_context import current_context
 from p2pmods.builds.projects import large_graphs
+from p2pmods.builds.replication.gate import CopyGate
 from p2pmods.builds.replication.keeper import Keeper
 from p2pmods.config.values import DiskLimit
 from p2pmods.go.gomod.module import ModuleVersion
@@ -276,3 +277,26 @@ async def test_only_peers_need_the_records_of_a_large_graph(world, cluster, monk
     await node.wait_proven()
     looked_up = [path for path in world.upstream.requests if "/lookup/" in path]
     assert (len(looked_up), world.request_count(".info")) == (1 + lookups, 1)
+
+
+async def test_required_file_overtakes_those_that_wait_for_a_build_to_end(world, cluster, monkeypatch):
+    world.publish(), world.publish(GADGET)
+    node = await cluster.start("ann", replicate="own")
+    shop = await add_project(world, node, WIDGET)
+    await wait_kept(node, WIDGET)
+    is_waiting, wait_turn = trio.Event(), CopyGate.wait_turn
+
+    async def hold_the_first_turn(gate, *, for_others):
+        if not is_waiting.is_set():
+            is_waiting.set()
+            async with gate._turn:
+                await trio.sleep_forever()
+        return await wait_turn(gate, for_others=for_others)
+
+    monkeypatch.setattr(CopyGate, "wait_turn", hold_the_first_turn)
+    write_files(shop, {"go.sum": project_files(world, WIDGET, GADGET)["go.sum"]})
+    await is_waiting.wait()
+    later = world.publish(ModuleVersion(WIDGET.path, "v1.9.0"))
+    await add_project(world, node, later, name="other")
+    await wait_kept(node, later)
+    await wait_kept(node, GADGET)
