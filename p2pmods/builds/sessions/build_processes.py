@@ -22,12 +22,13 @@ from p2pmods.builds.sessions.client_process import (
     is_alive,
     is_same_user_and_namespace,
     process_name,
+    read_environment,
     read_go_command,
 )
 from p2pmods.go.gocmd.arguments import GO_PROGRAM_NAME
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
     from p2pmods.builds.buildcache.gocache import GoCache
     from p2pmods.go.gocmd.arguments import GoCommand
@@ -37,6 +38,7 @@ _BUILT_PROGRAM: Final = re.compile(r"go-build\d+[/\\]b\d+[/\\]exe[/\\]|[0-9a-f]{
 # Margin in seconds. A process's creation time is derived from the boot time, which is rounded to seconds, as are some
 # file times.
 _CLOCK_ERROR: Final = 2.0
+_MAX_RECENT: Final = 8  # processes that are examined repeatedly, because a shell may become `go` by exec
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,8 +117,12 @@ class BuildScanner:
         """
         pids = set(psutil.pids())
         candidates, self._pids = pids if is_full else pids - self._pids, pids
-        self._reported = {(process, program) for process, program in self._reported if process.pid in pids}
         processes = _go_processes(sorted(candidates, reverse=True), include_tool_parents=not is_full)
+        return self.inspect(processes)
+
+    def inspect(self, processes: Iterable[psutil.Process]) -> list[RunningBuild]:
+        """Return the builds among some `go` processes that have not been reported yet."""
+        self._reported = {(process, program) for process, program in self._reported if process.pid in self._pids}
         by_pid = {str(process.pid): process for process in processes}
         found: list[RunningBuild] = []
 
@@ -135,6 +141,34 @@ class BuildScanner:
         builds = found.copy()  # A stuck thread may still add to it.
         self._reported.update((build.process, build.program) for build in builds)
         return builds
+
+
+class UnwatchedCommands:
+    """Finds the new `go` commands whose temporary directory is not `watched`. It reads only the process table."""
+
+    def __init__(self, watched: Collection[Path]) -> None:
+        self._watched = watched
+        self._pids: set[int] = set()
+        self._recent: list[int] = []
+
+    async def scan(self) -> list[psutil.Process]:
+        """Most calls find no new `go` process, and then need no thread."""
+        pids = set(psutil.pids())
+        self._recent = [*(pid for pid in self._recent[-_MAX_RECENT:] if pid in pids), *sorted(pids - self._pids)]
+        self._pids = pids
+        processes = list(_go_processes(self._recent, include_tool_parents=False))
+        return await trio.to_thread.run_sync(self._select, processes) if processes else []
+
+    def _select(self, processes: list[psutil.Process]) -> list[psutil.Process]:
+        found = []
+        for process in processes:
+            environ = read_environment(process)
+            if temporary_directory(environ, environ) not in self._watched:
+                if go_executable(process) is None:  # A launcher with that name is examined again after its exec.
+                    continue
+                found.append(process)
+            self._recent.remove(process.pid)
+        return found
 
 
 def caches_in_use(caches: set[GoCache]) -> set[GoCache]:

@@ -6,6 +6,9 @@ directories through inotify. On other systems, the modification time of the temp
 
 A command such as `go get` has no work directory, and sends the node no request for a module that it gets from Git. It
 is noticed by its use of the clones in the module cache: inotify reports every use, and polling finds a new clone.
+
+A build may have a temporary directory of its own. But every `go` command first opens the file that `go env -w`
+writes, which only inotify can report.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ if TYPE_CHECKING:
 MAX_WATCHED: Final = 16  # temporary directories
 _PREFIX: Final = "go-build"
 _NEW_NAME: Final = 0x100 | 0x80  # IN_CREATE and IN_MOVED_TO
-_OPENED: Final = 0x20  # IN_OPEN
+OPENED: Final = 0x20  # IN_OPEN
 _KEEP_MASK: Final = 0x20000000  # IN_MASK_ADD
 _EVENT: Final = struct.Struct("iIII")  # struct inotify_event: watch, mask, cookie, length of the name that follows
 _READ_SIZE: Final = 64 << 10
@@ -162,8 +165,8 @@ class InotifyWatcher:
         """Whether any call to `watch` has succeeded. Other programs may have used up the user's watches."""
         return bool(self._watched)
 
-    def watch(self, directory: Path) -> None:
-        if (watch_id := self._add_watch(directory, _NEW_NAME)) >= 0:
+    def watch(self, directory: Path, events: int = _NEW_NAME) -> None:
+        if (watch_id := self._add_watch(directory, events)) >= 0:
             self._watched.pop(watch_id, None)
             self._watched[watch_id] = directory
         if len(self._watched) > MAX_WATCHED:
@@ -172,7 +175,7 @@ class InotifyWatcher:
 
     def watch_clones(self, directory: Path) -> None:
         previous = self._clones_id
-        self._clones_id = self._add_watch(directory, _OPENED)
+        self._clones_id = self._add_watch(directory, OPENED)
         self._missing_name = None
         while self._clones_id < 0 and directory != directory.parent:
             self._missing_name = directory.name

@@ -14,10 +14,10 @@ import math
 import os
 import re
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import structlog
 import trio
@@ -28,8 +28,14 @@ from p2pmods.base.errors import StoreError, UserError, leaf_exceptions
 from p2pmods.builds.buildcache.command_history import Period
 from p2pmods.builds.buildcache.go_build_query import NoCache, NotShared, compiles, describe_build
 from p2pmods.builds.buildcache.service import BuildProcess
-from p2pmods.builds.sessions.build_processes import BuildScanner, temporary_directory, wait_for_exit
+from p2pmods.builds.sessions.build_processes import (
+    BuildScanner,
+    UnwatchedCommands,
+    temporary_directory,
+    wait_for_exit,
+)
 from p2pmods.builds.sessions.build_start_detector import (
+    OPENED,
     InotifyWatcher,
     NewWorkDirs,
     PollingWatcher,
@@ -40,7 +46,7 @@ from p2pmods.builds.sessions.client_process import is_alive
 from p2pmods.builds.sessions.session import TOKEN_PREFIX
 from p2pmods.config.private_lists import lists_from_go_env
 from p2pmods.go.gocmd.arguments import GoCommand
-from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.go.gocmd.settings import GoSettings, env_file
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -55,6 +61,8 @@ if TYPE_CHECKING:
     from p2pmods.builds.sessions.go_sessions import GoSessions
     from p2pmods.config.privacy import Privacy
     from p2pmods.config.self_address import SelfAddresses
+
+_START_DELAY: Final = 0.005  # seconds in which a new `go` command applies `-C`, and one such as `go env` exits
 
 log = structlog.get_logger()
 
@@ -106,6 +114,7 @@ class BuildWatcher:
             tasks.start_soon(supervised, "build cache cleanup", self._cache.clean_up)
             if self._project_limits is not None:
                 tasks.start_soon(supervised, "downloads from Git", self._watch_downloads, tasks, self._project_limits)
+                tasks.start_soon(supervised, "other builds", self._watch_starts, tasks, self._project_limits)
             task_status.started()
             while True:
                 async with open_tasks() as unshared:
@@ -121,6 +130,25 @@ class BuildWatcher:
         settings = GoSettings(self._environ)
         temporary = temporary_directory({}, {}), temporary_directory(settings.current()[0], self._environ)
         return _Directories(temporary, Path(settings.emulate_go_env()["GOMODCACHE"], "cache", "vcs"))
+
+    async def _watch_starts(self, tasks: Tasks, limits: ProjectLimits) -> None:
+        """Record the project of each build that has its own temporary directory. It does nothing without inotify."""
+        await trio.sleep(limits.build_poll_interval)  # The node's start goes first.
+        if (file := env_file(self._environ)) is None:
+            return
+        commands = UnwatchedCommands((await trio.to_thread.run_sync(self._default_directories)).temporary)
+        scanner = BuildScanner(self._environ, limits.directory_timeout)
+        with suppress(OSError), closing(InotifyWatcher(file.name)) as watcher:
+            while True:
+                watcher.watch(file.parent, OPENED)
+                opened, _, _ = await watcher.wait(next_tick(limits.build_scan_interval) - trio.current_time())
+                if not opened:
+                    continue
+                await trio.sleep(_START_DELAY)
+                if processes := await commands.scan():
+                    builds = await trio.to_thread.run_sync(scanner.inspect, processes)
+                    for build in filter(self._adds_project, builds):
+                        tasks.start_soon(self._go_sessions.record_build, build.command, build.program)
 
     async def _watch_downloads(self, tasks: Tasks, limits: ProjectLimits) -> None:
         """Record the project of each command that gets modules from Git by itself. Runs until canceled."""

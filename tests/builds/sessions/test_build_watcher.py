@@ -15,8 +15,8 @@ import trio
 from p2pmods.builds.sessions import build_processes, build_watcher
 from p2pmods.builds.sessions.build_start_detector import PollingWatcher
 from p2pmods.go.gomod.module import ModuleVersion
-from tests.builds.projects.samples import QUICK
-from tests.go_commands import go, project
+from tests.builds.projects.samples import QUICK, write_files
+from tests.go_commands import go, on_linux, project
 from tests.polling import wait_until
 from tests.world import WIDGET
 
@@ -126,3 +126,18 @@ async def test_command_that_only_talks_to_git_adds_its_project(world, monkeypatc
             await wait_until(lambda: ended)
             shutil.rmtree(cache)
         assert (await node.status())["commands"] == []
+
+
+@on_linux
+async def test_build_with_its_own_temporary_directory_is_noticed_without_a_periodic_scan(world):
+    world.limits = replace(world.limits, projects=replace(QUICK, build_poll_interval=0.05, build_scan_interval=3600))
+    script = 'TMPDIR="$(mktemp -d "$PWD/tmp.XXXXXX")"; export TMPDIR; go env GOOS; exec go "$@"'
+    settings = write_files(world.directory / "settings", {"env": ""}) / "env"
+    async with world.node(replicate="own", environ={"PATH": os.environ["PATH"], "GOENV": str(settings)}) as node:
+
+        async def is_noticed(directory):
+            await go(node, directory, "build", program=("sh", "-c", script, "sh"), GOENV=str(settings))
+            return node.node.commands.projects.projects.find(str(directory))
+
+        for name in ("first", "second"):  # The scan at the node's start may find the first one.
+            await wait_until(partial(is_noticed, project(world, [], name)))
