@@ -8,6 +8,7 @@ from p2pmods.base.problems import Code
 from p2pmods.config.network_policy import Purpose
 from p2pmods.mesh.links.connection import OtherSecret
 from p2pmods.protocol.membership.table import MemberState
+from p2pmods.store.types import traffic_report
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -17,7 +18,6 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.statistics import PeerStatistics
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.identity.records import SignedRecord
-    from p2pmods.store.types import FileTraffic
 
 
 def peer_reports(mesh: Mesh) -> list[PeerReport]:
@@ -201,8 +201,3 @@ def mesh_report(mesh: Mesh) -> MeshReport:
     if mesh.roles.machine.view.is_crowded:
         report["crowded"] = True
     return report
-
-
-def traffic_report(traffic: FileTraffic) -> TrafficReport:
-    """Return the JSON form of a traffic count."""
-    return {"files": traffic.files, "bytes": traffic.bytes}

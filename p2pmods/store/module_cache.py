@@ -12,6 +12,7 @@ import stat
 import time
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import urlsplit
@@ -32,7 +33,7 @@ from p2pmods.store.trust.evidence import Evidence, FromModuleCache, Source, Sour
 from p2pmods.store.types import CachedVersion, StoredFile
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from p2pmods.go.gomod.patterns import Patterns
     from p2pmods.store.core import StoreCore
@@ -74,6 +75,19 @@ class ModuleCache:
             return None
         path = Path(name)
         return path if fs.is_inside(self.download, path) else None
+
+    def filter_found(self, keys: Iterable[FileKey]) -> set[FileKey]:
+        """Return the keys that `find` would find, with one look at each of their directories."""
+
+        @cache
+        def is_a(is_type: Callable[[int], bool], name: str) -> bool:
+            parent = name.rpartition("/")[0]
+            with suppress(OSError):
+                is_reached = not parent or is_a(stat.S_ISDIR, parent)
+                return is_reached and is_type(os.lstat(f"{self.download}/{name}").st_mode)
+            return False
+
+        return {key for key in keys if is_a(stat.S_ISREG, key.url_path)}
 
     def cloned_repositories(self) -> list[str]:
         return [clone.repository for clone in self.clones()]

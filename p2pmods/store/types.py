@@ -28,6 +28,7 @@ from p2pmods.store.trust.manifest import ANY_SIGNER, Signers
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
+    from p2pmods.base.reports.common import TrafficReport
     from p2pmods.base.reports.modules import FileFacts
     from p2pmods.store.datadir.layout import Layout
 
@@ -212,6 +213,11 @@ class FileTraffic:
 
     def __add__(self, other: FileTraffic) -> FileTraffic:
         return FileTraffic(self.files + other.files, self.bytes + other.bytes)
+
+
+def traffic_report(traffic: FileTraffic) -> TrafficReport:
+    """Return the JSON form of a traffic count."""
+    return {"files": traffic.files, "bytes": traffic.bytes}
 
 
 @dataclass(frozen=True, slots=True)

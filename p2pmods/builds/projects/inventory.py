@@ -66,20 +66,24 @@ class Inventory:
             found = {need: self._verified[need.name] for need in needs}
             unverified = [need for need, file in found.items() if file is None and need.h1]
             results = {need: self._by_hash.setdefault(need.name, {}) for need in unverified}
-        for need, known in results.items():
-            if len(results) > MAX_FRESH_LOOKUPS and need.h1 in known:
-                found[need] = known[need.h1]
-                continue
-            found[need] = self._find_by_hash(need)
-            if found[need] is None and self._has_row(need.key):
-                known.pop(need.h1, None)  # No change is reported when the file is synced, or can be read again.
+        if len(results) > MAX_FRESH_LOOKUPS:
+            earlier = {need: known.copy() for need, known in results.items()}
+            found |= {need: known[need.h1] for need, known in earlier.items() if need.h1 in known}
+            results = {need: known for need, known in results.items() if need.h1 not in earlier[need]}
+        keys = {need: need.key for need in sorted(results)}  # In this order, each path is validated once.
+        stored = self._store.file_rows.filter_stored(list(keys.values()))
+        pinned_paths = set(self._store.side_tables.pinned_paths() if keys else ())
+        for need, key in keys.items():
+            found[need] = self._find_by_hash(need, key, key in stored)
+            if found[need] is None and self._has_row(key, pinned_paths):
+                results[need].pop(need.h1, None)  # No change is reported when the file is synced or readable again.
             else:
-                known[need.h1] = found[need]
+                results[need][need.h1] = found[need]
         return {need: file for need, file in found.items() if file}
 
-    def _has_row(self, key: FileKey) -> bool:
-        pinned = (kind for kind, _, _ in self._store.side_tables.pinned(key.module))
-        return key.kind in pinned or key in self._store.unreadable
+    def _has_row(self, key: FileKey, pinned_paths: set[str]) -> bool:
+        rows = self._store.side_tables.pinned(key.module) if key.module.path in pinned_paths else ()
+        return any(kind is key.kind for kind, _, _ in rows) or key in self._store.unreadable
 
     def downloaded_since(self, needs: Iterable[Need], at: float) -> int:
         """Return the size of those zips that came over the network after the Unix time `at`. Blocks."""
@@ -120,11 +124,11 @@ class Inventory:
         need = Need(name)
         return self._store.policy.covers(need.path) and self._store.refusal(need.key) is not None
 
-    def _find_by_hash(self, need: Need) -> KeptFile | None:
+    def _find_by_hash(self, need: Need, key: FileKey, is_stored: bool) -> KeptFile | None:
         if self.is_refused(need.name):
             return None
-        key, store = need.key, self._store
-        row = store.file_rows.get(key, is_scan=True)
+        store = self._store
+        row = store.file_rows.get(key, is_scan=True) if is_stored else None
         if row and row.h1 == need.h1 and key not in store.unreadable and has_recorded_size(row):
             return KeptFile(row.size, False)
         size = store.pinned.size(key, need.h1)

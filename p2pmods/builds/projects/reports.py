@@ -166,9 +166,10 @@ class ProjectReports:
             for project in self.projects.all()
         ]
         builds = {id(project.build): project.build for project in projects}
-        zip_counts = {key: sum(need.is_zip for need in build) for key, build in builds.items()}
         needs = set[Need]().union(*builds.values())
-        others = {need: need.key for need in needs.difference(self.inventory.find(needs))}
+        zips = {need for need in needs if need.is_zip}
+        zip_counts = {key: len(zips.intersection(build)) for key, build in builds.items()}
+        others = {need: need.key for need in sorted(needs.difference(self.inventory.find(needs)))}
         marks = {need: mark for need, key in others.items() if (mark := self.local_files.refusal(key))}
         absent = self._find_absent(others) | marks.keys()
         missing_direct = self._find_missing_direct(projects, proxies)
@@ -178,7 +179,7 @@ class ProjectReports:
             is_held = absent.isdisjoint(project.build)
             doubtful = () if is_held and not direct else project.build
             missing = [need.name for need in doubtful if need in absent or need in direct]
-            refused = [marks[need] for need in doubtful if need in marks]
+            refused = [marks[need] for need in doubtful if need in marks] if marks else []
             has_copy = is_held and not project.problem
             reports.append(
                 {
@@ -203,9 +204,14 @@ class ProjectReports:
         """Return the needs that have no copy with their hash, not even in Go's module cache."""
         if not keys:
             return set()
-        held = self.local_files.filter_held(list(keys.values()))
+        stored = self.store.filter_stored(keys.values())
+        pinned_paths = set(self.store.side_tables.pinned_paths())
+        maybe_pinned = [key for key in keys.values() if key.module.path in pinned_paths]
+        held = stored | self.local_files.filter_held(maybe_pinned)
+        if self.local_files.module_cache is not None:
+            held |= self.local_files.module_cache.filter_found(keys.values())
         # The store and the pinned files may have a private version with another hash, if its tag was moved.
-        doubtful = self.store.filter_stored(held) | {key for key in held if self.store.pinned.files_for(key.module)}
+        doubtful = stored | {key for key in maybe_pinned if self.store.pinned.files_for(key.module)}
         return {
             need
             for need, key in keys.items()

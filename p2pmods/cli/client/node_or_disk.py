@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from p2pmods.base.errors import UserError
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.control_api import NodeRefused, RunningNode, find_node
+from p2pmods.cli.fast_imports import deferred_dataclass_methods
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -29,7 +30,8 @@ def connect_to_node(data: Path) -> Iterator[RunningNode | StoppedNode]:
     """
     node = find_node(data)
     if node is None:
-        from p2pmods.cli.client.stopped_node import StoppedNode  # Imported late, because it is slow to load.
+        with deferred_dataclass_methods():
+            from p2pmods.cli.client.stopped_node import StoppedNode  # Imported late, because it is slow to load.
 
         yield StoppedNode(data)
         return

@@ -13,10 +13,10 @@ from p2pmods.base.errors import StoreError
 from p2pmods.base.suggested_commands import current_node_selector
 from p2pmods.builds.buildcache.report import build_cache_status
 from p2pmods.go.gomod.module import FileKind
-from p2pmods.mesh.report import traffic_report
 from p2pmods.node.control.store_commands import StoreCommands
 from p2pmods.node.control.store_reports import private_files
 from p2pmods.sources.upstream.goproxy_list import UpstreamState
+from p2pmods.store.types import traffic_report
 
 if TYPE_CHECKING:
     from p2pmods.base.reports.dashboard import LiveReport

@@ -7,11 +7,10 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.mesh.report import traffic_report
 from p2pmods.proxy.alarms.kinds import alarm_kind, alarm_subject
 from p2pmods.store.deletion_rule import is_above_high_water
 from p2pmods.store.trust.evidence import source_report
-from p2pmods.store.types import FileTraffic
+from p2pmods.store.types import FileTraffic, traffic_report
 
 if TYPE_CHECKING:
     from collections.abc import Callable
