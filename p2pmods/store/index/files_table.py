@@ -69,6 +69,8 @@ _UNPROVEN: Final = (
     " WHERE o.path = f.path AND o.version = f.version AND o.kind = f.kind AND o.proven = 1)"
 )
 _WHERE_KEY: Final = " WHERE path = ? AND version = ? AND kind = ?"
+# Partial indexes depend on `place`, so with a bare parameter SQLite would compile the statement again for every call.
+_WHERE_ROW: Final = f"{_WHERE_KEY} AND place = CAST(? AS INTEGER)"
 
 
 def put_row(connection: sqlite3.Connection, stored: StoredFile) -> None:
@@ -120,7 +122,7 @@ class FileRows:
         values = (key.module.path, key.module.version, key.kind.value, int(in_module_cache))
 
         def query(connection: sqlite3.Connection) -> StoredFile | None:
-            row = connection.execute(f"{_SELECT}{_WHERE_KEY} AND place = ?", values).fetchone()
+            row = connection.execute(f"{_SELECT}{_WHERE_ROW}", values).fetchone()
             return None if row is None else self._decode_row(row, key)
 
         return self._database.query(query)
@@ -218,7 +220,7 @@ class FileRows:
         values = (key.module.path, key.module.version, key.kind.value, int(in_module_cache))
 
         def work(connection: sqlite3.Connection) -> StoredFile | None:
-            row = connection.execute(f"{_SELECT}{_WHERE_KEY} AND place = ?", values).fetchone()
+            row = connection.execute(f"{_SELECT}{_WHERE_ROW}", values).fetchone()
             if row is None:
                 return None
             before = self._decode_row(row, key)
@@ -243,14 +245,14 @@ class FileRows:
             values.append((after.size, after.fingerprint, _encode_row(after)[-1], *old[:4], old_seal))
         sql = (
             "UPDATE files SET size = ?, fingerprint = ?, seal = ?"  # noqa: S608 (constants only)
-            f"{_WHERE_KEY} AND place = ? AND seal = ?"
+            f"{_WHERE_ROW} AND seal = ?"
         )
         self._database.write(lambda connection: connection.executemany(sql, values))
 
     def delete(self, stored: Iterable[StoredFile]) -> None:
         stored = list(stored)
         keys = [(s.key.module.path, s.key.module.version, s.key.kind.value, int(s.in_module_cache)) for s in stored]
-        sql = f"DELETE FROM files{_WHERE_KEY} AND place = ?"  # noqa: S608 (constants only)
+        sql = f"DELETE FROM files{_WHERE_ROW}"  # noqa: S608 (constants only)
         self._database.write(lambda connection: connection.executemany(sql, keys))
         self.on_change.notify([item.key for item in stored])
 
