@@ -5,9 +5,11 @@ from __future__ import annotations
 import secrets
 from dataclasses import asdict, dataclass
 from enum import StrEnum
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError
+from p2pmods.base.system.file_watch import Reloading
 from p2pmods.base.system.state_files import read_json
 from p2pmods.config.broken_files import read_or_tolerate
 from p2pmods.config.secret_files import write_data_file
@@ -98,3 +100,21 @@ def strict_token(data: Path) -> str | None:
     except UserError:
         return None
     return record.token if record else None
+
+
+class StrictToken:
+    """The `strict_token` of a running node, which needs it for every request and must notice a new setup at once."""
+
+    def __init__(self, data: Path) -> None:
+        self._token = Reloading([data / FILE_NAME], partial(self._load, data), fallback="", interval=0)
+
+    def current(self) -> str | None:
+        self._token.refresh()
+        if self._token.problem is not None:
+            return None
+        return self._token.value or None
+
+    @staticmethod
+    def _load(data: Path) -> str:
+        record = require_intact_record(data)
+        return record.token if record and record.token else ""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import secrets
 import time
 from dataclasses import dataclass, field, replace
-from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pmods.base.concurrency.deferred_writes import DeferredWrites
@@ -15,7 +14,7 @@ from p2pmods.builds.sessions.session import SessionRegistry
 from p2pmods.config.changed_settings import ChangedSettings
 from p2pmods.config.network_policy import NetworkPolicy
 from p2pmods.config.privacy import Privacy
-from p2pmods.config.setup_record import strict_token
+from p2pmods.config.setup_record import StrictToken
 from p2pmods.config.values import Replicate
 from p2pmods.go.gocmd.settings import GoSettings, env_file
 from p2pmods.mesh.membership.machine_names import MachineNames
@@ -93,7 +92,7 @@ def build_core(
     config = context.config
     key = NodeKey(config.data, load_or_create(config.data, secrets.token_bytes(SEED_SIZE)))
     sessions = SessionRegistry(
-        setup=partial(strict_token, config.data),  # read on each use, because `setup --strict` may run at any time
+        setup=StrictToken(config.data).current,
         api=config.api_token,
         monotonic=time.monotonic,
         limits=context.limits.sessions,

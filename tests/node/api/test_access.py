@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import threading
 from typing import TYPE_CHECKING, Any
+from unittest.mock import Mock
 
 import pytest
 
 from p2pmods.base.errors import StoreError
+from p2pmods.config import setup_record
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node.api.app import MAX_UNAUTHENTICATED_BODY
@@ -355,6 +357,23 @@ async def test_strict_setup_takes_effect_without_a_restart(world: World) -> None
         record = SetupRecord(node.node.url, "", None, world.upstream.url, "strict-token")
         write_setup_record(node.node.config.data, record)
         assert (await node.get(f"/strict-token{MOD}")).status_code == 503
+
+
+@pytest.mark.parametrize("change", ["replaced", "not strict", "deleted", "damaged"])
+def test_strict_token_is_read_once_and_ends_with_its_record(tmp_path, monkeypatch, change: str) -> None:
+    monkeypatch.setattr(setup_record, "read_json", read_json := Mock(wraps=setup_record.read_json))
+    write_setup_record(tmp_path, SetupRecord("", "", None, "", "old"))
+    token = setup_record.StrictToken(tmp_path)
+    assert [token.current(), token.current()] == ["old", "old"]
+    assert read_json.call_count == 1
+    expected = "new" if change == "replaced" else None
+    if change == "deleted":
+        setup_record.delete_setup_record(tmp_path)
+    elif change == "damaged":
+        (tmp_path / setup_record.FILE_NAME).write_text("{")
+    else:
+        write_setup_record(tmp_path, SetupRecord("", "", None, "", expected))
+    assert token.current() == expected
 
 
 async def test_rm_of_an_uncached_version_does_not_block_it(world: World) -> None:
