@@ -11,7 +11,7 @@ follow from the order in which `go` works (cmd/go/internal/modload, modget and m
   zips. `go list -m all` stops before the zips. Metadata leaves the link almost idle, so the first zips of
   `go mod download` are downloaded alongside it.
 - After a version list, it requests the `.info` and `.mod` files of the newest version, and the zip if it is looking
-  for a package.
+  for a package. `go list -m -u` has loaded the module graph before its first list.
 - `go get` ends with the version list of every module that provides a package, to report retractions.
 
 Every real request earns the plan a budget of guesses, so a command that needs little wastes little, and one that
@@ -148,6 +148,7 @@ class PrefetchPlan:
         self.requested: set[Job] = set()
         self.lists: dict[str, SharedWork[VersionResponse | None]] = {}  # prefetched, and not requested yet
         self._named_paths: set[str] = set()  # those that the command has requested, or that its project downloads
+        self._has_graph = False  # whether any further go.mod is only for retractions
         self._open_requests = 0
         self._answered_at = math.inf  # when the latest request ended
         self._early_zips = 0  # zips that the command's requests for go.mod files have announced
@@ -228,7 +229,7 @@ class PrefetchPlan:
         """
         key = result.key
         is_used = FileKey(key.module, FileKind.ZIP) in self.requested
-        is_for_retractions = not is_used and key.module in self._latest
+        is_for_retractions = self._has_graph or (not is_used and key.module in self._latest)
         if self.request_h1(key) or is_for_retractions or (is_used and not self.intent.queries_versions):
             return
         if (mod := _parse(result)) is not None:
@@ -317,13 +318,14 @@ class PrefetchPlan:
         match job:
             case Versions():
                 self._lists.budget += BUDGET_PER_LIST
+                self._has_graph = self.intent.describes_all
             case FileKey(module, FileKind.ZIP):
                 self._after_zip(job)
             case FileKey(module, _) if FileKey(module, FileKind.ZIP) in self.requested and self.intent.is_known:
                 pass  # It is not loading the module graph.
-            case FileKey(module, FileKind.MOD):
+            case FileKey(module, FileKind.MOD) if not self._has_graph:
                 self._after_mod(module)
-            case FileKey():
+            case FileKey(_, FileKind.INFO):
                 self._after_info(job)
 
     def _after_zip(self, key: FileKey) -> None:

@@ -19,14 +19,17 @@ from p2pmods.proxy.fetch.prefetch_plan import (
     MAX_EARLY_ZIPS,
     MAX_IN_FLIGHT,
     PrefetchPlan,
+    Versions,
     project_files,
 )
+from p2pmods.proxy.ingest.write_behind import result_from
 from p2pmods.sources.upstream.limits import UpstreamLimits
 from p2pmods.testing.upstream_exchange import send
 from simulations import upstream_faults as faults
 from tests.polling import wait_until
 from tests.proxy.limits import QUICK_RETRIES
 from tests.sessions import MODULES, Command, sums
+from tests.store.samples import verified
 from tests.unresponsive_host import on_linux, unresponsive_listener, url_of
 
 if TYPE_CHECKING:
@@ -224,3 +227,17 @@ async def test_mod_download_gets_one_zip_early_for_each_missing_go_mod(
     kinds = [key.kind for key in iter(plan.next, None)]
     assert kinds.count(FileKind.ZIP) == zips
     assert kinds.index(FileKind.MOD) == min(zips, EARLY_ZIPS_IN_FLIGHT), "zips must not crowd out the metadata"
+
+
+@pytest.mark.parametrize(("lists_modules", "has_list"), [(True, True), (True, False), (False, True)])
+async def test_go_mod_predicts_others_only_while_the_graph_may_grow(lists_modules: bool, has_list: bool) -> None:
+    latest, listed, required = (FileKey(module, FileKind.MOD) for module in MODULES[:3])
+    plan = PrefetchPlan(intent=Intent(is_known=True, queries_versions=True, describes_all=lists_modules))
+    plan.expect([listed])
+    if has_list:
+        plan.record_request(Versions(latest.module.path))
+    plan.record_request(latest)
+    assert list(iter(plan.next, None)) == ([] if lists_modules and has_list else [listed])
+    body = f"module {latest.module.path}\nrequire {required.module.path} {required.module.version}\n".encode()
+    plan.record_go_mod(result_from(verified(latest, body), body))
+    assert list(iter(plan.next, None)) == ([] if lists_modules and has_list else [required])
