@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from simulations.bench.clones.history import Clone
 
 _BUILD: Final = "go list -deps ./..."
-# To compute `Stale`, `go` creates a work directory as a build does. A node notices builds without requests by that.
-_DAILY_BUILD: Final = "go list -deps -f '{{.Stale}}' ./..."
 _TEST: Final = "go list -deps -test ./..."
 _DAILY_TARGETS: Final = ("build", "test")
 _OTHER_TARGETS: Final = ("generate", "lint", "tidy")
@@ -78,7 +76,7 @@ def _working_tree_commands(clone: Clone) -> Iterator[Command]:
         return Command(clone, name, clone.working, _lines(clone, clone.working, list(steps)), is_daily)
 
     main, *others = clone.modules(clone.working)
-    yield command("build", (main, _DAILY_BUILD), is_daily=True)
+    yield command("build", (main, _BUILD), is_daily=True)
     yield command("test", (main, _TEST), is_daily=True)
     yield command("other modules", *((module, _TEST) for module in others))
     yield command("tools", *_required_tools(clone))

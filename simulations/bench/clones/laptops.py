@@ -14,6 +14,7 @@ import time
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
 
 from p2pmods.config.data_directory import NODE_FILE
 from p2pmods.config.settings import LOG_VARIABLE
@@ -24,7 +25,7 @@ from simulations.bench.clones.results import RIVAL, NodeCost, Outcome, Traffic, 
 from simulations.bench.process_usage import ProcessUsage, read_usage
 from simulations.bench.remote_upstream import certificate, issue_certificate, running_tool
 from simulations.bench.request_log import read_events
-from simulations.bench.workspace import LAPTOP_CORES, ROOT
+from simulations.bench.workspace import LAPTOP_CORES, ROOT, users_proxy
 from simulations.lab.external_services import code_host_names
 from simulations.lab.machines import base_environ
 from simulations.lab.netns import open_lab
@@ -43,7 +44,8 @@ QUIET_DURATION: Final = 35.0  # Seconds. The node checks its queues at least eve
 QUIET_TIMEOUT: Final = 2400.0
 _POLL_INTERVAL: Final = 5.0
 _MAX_QUIET_LOAD: Final = 0.1  # of one core
-_PROXY_HOST: Final = "proxy.golang.org"
+# A node learns of a project that needs no download by seeing `go` compile there. This is a standard package.
+_STAND_IN_BUILD: Final = "go build -a unicode"
 _FIRST_USER_ID: Final = 1_000_000
 
 
@@ -140,7 +142,8 @@ def _open_laptop(
     workspace: Workspace, scenario: Scenario, checkout: Path | None, logs: Path | None
 ) -> Iterator[tuple[DeveloperLaptop, Host]]:
     """Yield a new laptop and the host for its upstream."""
-    hosts = (_PROXY_HOST, scenario.gosumdb.partition("+")[0])
+    defaults = users_proxy(workspace.go, workspace.environ(GOPROXY=""), None)
+    hosts = (urlsplit(defaults.goproxy.partition(",")[0]).netloc, scenario.gosumdb.partition("+")[0])
     environ = base_environ(workspace.go) | {"SSL_CERT_FILE": str(issue_certificate(workspace, *hosts))}
     workspace.disk.chmod(0o755)
     site = workspace.disk / "site"
@@ -169,6 +172,7 @@ def _work_online(laptop: DeveloperLaptop, scenario: Scenario, side: str) -> None
         if error := laptop.error_of(command):
             raise BenchFailed(f"{side}: {command} failed online: {error}")
     for clone in scenario.clones:
+        laptop.shell(_STAND_IN_BUILD, laptop.copy_of(clone) / clone.modules(clone.working)[0])
         laptop.shell("git fetch --quiet --tags origin", laptop.copy_of(clone))
 
 
