@@ -16,7 +16,7 @@ from p2pmods.builds.projects.follower import NOT_RESPONDING
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.cli.client.control_api import read_node_file
 from p2pmods.go.gocmd.arguments import GoCommand
-from p2pmods.go.gocmd.build_mode import BuildMode
+from p2pmods.go.gocmd.build_mode import WRAPPER_PROXY, BuildMode
 from p2pmods.go.gocmd.project import GoFiles
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.git_project import clone, git
@@ -55,6 +55,7 @@ def many_projects_rows(workspace: Workspace) -> list[Row]:
         return running_node(workspace, home / name, NO_UPSTREAM, peers=peers, module_cache=cache, environ=environ)
 
     with start("node", None) as node:
+        node.require_proven(TIMEOUT)  # This waits for the first scan of the store.
         rows = _learning_rows(workspace, node, directories)
         rows += _idle_rows("alone", node) + _command_rows("alone", node)
         environ = workspace.environ(GOCACHE=str(home / "compiled"), GOPROXY="off")
@@ -107,8 +108,9 @@ def _learning_rows(workspace: Workspace, node: BenchNode, directories: Sequence[
     """Report a build in each directory, and measure the node until it has read them all."""
     api = read_node_file(node.data)
     assert api is not None
-    command = GoCommand(directories[0], ["build"], {**node.environ, "GOPROXY": node.url})
+    command = GoCommand(directories[0], ["build"], node.environ)
     mode = BuildMode.of(command, GoFiles(None, (), ()), workspace.go).to_json()
+    mode["proxies"] = WRAPPER_PROXY  # Unlike its URL, this still means the node after a restart on another port.
     before, written = _usage(node), _bytes_written(node)
     for directory in directories:
         api.post("projects", {"action": "use", "project": str(directory), "mode": mode}, timeout=TIMEOUT)

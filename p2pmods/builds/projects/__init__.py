@@ -8,6 +8,8 @@ fetches the rest.
 `needs.py` and `committed_needs.py` choose among the files in go.sum. `vendored.py` and `large_graphs.py` find the
 exceptions.
 
+`known_project.py` has the entries of the registry, `projects_file.py` saves them, and `overflow.py` limits them.
+
 `location.py` finds the repository of a project or a command, and `exclusions.py` has the local and the removed ones.
 `source_trees.py` finds the modules of a directory or a commit for `p2pmods get`.
 

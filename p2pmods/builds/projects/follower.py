@@ -12,6 +12,7 @@ import math
 import os
 import threading
 import time
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import cache, partial
 from pathlib import Path
@@ -22,6 +23,7 @@ import trio
 
 from p2pmods.base.concurrency.supervision import open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
+from p2pmods.base.errors import UserError
 from p2pmods.base.system.file_watch import change_stamp
 from p2pmods.base.system.files import modified_at
 from p2pmods.builds.projects.location import Location, locate, real_path
@@ -40,6 +42,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.builds.projects.working_tree import Parsed, WorkingTree
+    from p2pmods.go.gocmd.toolchain_selection import LocalGo
 
 NOT_RESPONDING: Final = "its directory is not responding"
 MAX_UNHURRIED_TREES: Final = 10  # So few changed trees are read despite a timeout, such as one that was just edited.
@@ -118,11 +121,17 @@ class _GitTree(NamedTuple):
 class _Pass:
     """The lookups that the projects share while their working trees are read once. They block."""
 
-    def __init__(self, environ: Mapping[str, str]) -> None:
-        self.installed = cache(partial(installed_go, environ))
+    def __init__(self, environ: Mapping[str, str], find_go: Callable[[], LocalGo | str]) -> None:
+        self._find_go = cache(find_go)
         self.git_tree = cache(_GitTree.read)
         self.environ = cache(lambda toolchain: BuildMode(toolchain=toolchain).environ(environ))
         self.default_toolchain = cache(lambda: GoSettings(environ).get("GOTOOLCHAIN"))
+
+    def installed(self) -> LocalGo:
+        """Return the node's own `go` command. Raises UserError."""
+        if isinstance(found := self._find_go(), str):
+            raise UserError(found)
+        return found
 
 
 class Follower:
@@ -135,8 +144,10 @@ class Follower:
         self._followed: dict[str, _Followed] = {}
         self._poller = DirectoryVisitor(limits.directory_timeout)
         self._reader = DirectoryVisitor(limits.directory_timeout)
+        self._go_finder = DirectoryVisitor(limits.read_timeout)
         self._parser = TreeParser(partial(self._reader.excused, projects.share))
         self._commit_cache = CommitCache()
+        self._finding_go = threading.Lock()
         self._polling = threading.Lock()
         self._reading_trees = threading.Lock()
         self._reading_repositories = trio.Lock()
@@ -144,7 +155,8 @@ class Follower:
     async def run(self, foreground: Foreground) -> None:
         """Follow the projects until canceled. A slow `git` command does not delay the working trees."""
         await trio.to_thread.run_sync(self._projects.all)  # This reads the list, so that later calls do not block.
-        with self._projects.batch():
+        with self._projects.batch(), ExitStack() as stopping:
+            stopping.callback(self._projects.flush)  # An abandoned thread may still be in a batch.
             async with open_tasks() as tasks:
                 while True:
                     await trio.sleep_until(next_tick(self._limits.follow_interval))
@@ -226,7 +238,7 @@ class Follower:
 
     def _read_trees(self, changed: Mapping[str, _Followed | None], deadline: float) -> None:
         projects = {project.directory: project for project in self._projects.all() if project.directory in changed}
-        shared = _Pass(self.environ)
+        shared = _Pass(self.environ, self._find_go)
 
         def read(directory: str) -> None:
             if time.monotonic() >= deadline:
@@ -236,6 +248,20 @@ class Follower:
                 self._read_tree(projects[directory], shared)
 
         self._reader.visit_all(projects, read)
+
+    def _find_go(self) -> LocalGo | str:
+        """Return the node's own `go` command, or why it is unknown. Blocks, but not indefinitely."""
+        results: list[LocalGo | str] = ["the `go` command is not responding"]
+
+        def find(_name: str) -> None:
+            try:
+                results.append(installed_go(self.environ))
+            except (UserError, OSError) as error:
+                results.append(str(error))
+
+        with self._finding_go:
+            self._go_finder.visit_all(["go"], find)
+        return results[-1]
 
     def _read_tree(self, project: KnownProject, shared: _Pass) -> None:
         directory, inputs, started = project.directory, self._inputs(project), time.time_ns()
@@ -262,6 +288,8 @@ class Follower:
         else:
             self._projects.missing.add(directory)
             updated = update(directory, None)
+            if not os.path.lexists(directory):  # Thousands of deleted worktrees may be waiting to expire.
+                watch = _Watch([directory], started, stamps=[None])
         state = inputs, self._state(updated or project)
         watches = [watch, *(item.watch for item in git_trees)]
         earlier = self._followed.get(directory)

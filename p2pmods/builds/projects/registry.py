@@ -29,7 +29,6 @@ from p2pmods.builds.projects.overflow import beyond_limits
 from p2pmods.builds.projects.projects_file import ProjectsFile, Saved
 from p2pmods.config.private_lists import without_goproxy
 from p2pmods.go.gocmd.build_mode import BuildMode
-from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.protocol.replication.needs import (
     MAX_NEEDS,
     Need,
@@ -158,14 +157,6 @@ class Projects:
         waiting = [project.directory for project in projects if exclusions.needs_confirmation(project.whole_location)]
         has_responded = bool(exclusions.confirmed or exclusions.items)
         return None if has_responded and not waiting else waiting
-
-    def using(self, module: ModuleVersion) -> list[str]:
-        """Return the sorted directories of the projects whose builds use `module`."""
-        name = str(FileKey(module, FileKind.ZIP))
-        projects = self.all()
-        builds = {id(project.build): project.build for project in projects}
-        users = {key for key, build in builds.items() if any(need.name == name for need in build)}
-        return sorted(project.directory for project in projects if id(project.build) in users)
 
     def use(
         self, directory: str, settings: BuildSettings, needs: Needs | None = None, mode: BuildMode | None = None

@@ -30,7 +30,6 @@ from p2pmods.builds.sessions.client_process import is_cleaning_module_cache
 from p2pmods.config.off_record import is_off
 from p2pmods.config.policy.marks import VersionRefused
 from p2pmods.go.gomod.module import FileKey, FileKind
-from p2pmods.protocol.replication.needs import Need
 from p2pmods.store.module_cache import is_placeholder_file
 
 if TYPE_CHECKING:
@@ -47,6 +46,8 @@ if TYPE_CHECKING:
     from p2pmods.builds.replication.copier import Copier
     from p2pmods.builds.replication.gate import CopyGate
     from p2pmods.go.gocmd.settings import GoSettings
+    from p2pmods.go.gomod.patterns import Patterns
+    from p2pmods.protocol.replication.needs import Need
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
 
@@ -97,6 +98,16 @@ class CacheFiller:
         self._asked_at: dict[FileKey, float] = {}  # when the team was asked for each `.info` that is still missing
         self._downloaded = trio.Event()
         projects.on_git_download.append(lambda _command: self._downloaded.set())
+        self._patterns: set[Patterns] = set()  # those of the last round
+        self._private_changes = 0
+        store.file_rows.on_change.append(self._count_private_changes)
+        store.pinned.on_change.append(self._count_private_changes)
+        store.on_damaged.append(lambda key, _h1: self._count_private_changes([key]))
+
+    def _count_private_changes(self, keys: Iterable[FileKey]) -> None:
+        """A round looks at every project, so the download of a public file must not cause one."""
+        paths = (key.module.path for key in keys)
+        self._private_changes += any(patterns.matches(path) for path in paths for patterns in self._patterns)
 
     async def run(self) -> None:
         """Do a round whenever something has changed, until canceled."""
@@ -128,11 +139,13 @@ class CacheFiller:
     def _state(self) -> object:
         review = time.monotonic() // self._limits.reread_interval
         settings = self._go_settings.current()[0], is_off(self._store.data)
-        return self._projects.version, self._inventory.version, settings, review
+        files = self._private_changes, self._store.generation, self._store.pinned.changes
+        return self._projects.version, files, settings, review
 
     async def _do_round(self, history: CacheHistory) -> None:
         """Raises OSError if the history cannot be saved, StoreError or CacheBeingCleaned."""
         caches = await self._observer.look(history)
+        self._patterns = {patterns for wanted in caches for patterns in wanted.patterns}
         if is_off(self._store.data):
             caches = []
         for wanted in caches:
@@ -162,7 +175,7 @@ class CacheFiller:
             if deleted - {info} or module in disputed:
                 continue
             missing = sorted(need for need in version.needs if need.key in absent)
-            kept = self._inventory.find([Need(str(info)), *missing])  # This also subscribes to the `.info` file.
+            kept = self._inventory.find(missing)
             files = {need.key: need.h1 for need in missing if need in kept and self._is_trusted(need)}
             lacks_content = bool(missing) and len(missing) == len(version.needs)
             may_add_info = bool(files) or not (lacks_content or deleted)

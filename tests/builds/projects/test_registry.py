@@ -13,7 +13,6 @@ from p2pmods.builds.projects.projects_file import FILE_NAME
 from p2pmods.builds.projects.registry import MAX_MODES, BuildSettings, Committed, Projects
 from p2pmods.config.private_lists import PrivateLists
 from p2pmods.go.gocmd.build_mode import BuildMode
-from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.protocol.replication.needs import Need
 
@@ -113,10 +112,8 @@ def test_list_of_data_format_1_is_read(machine):
     older = {"directory": machine.path("old"), "at": machine.now, "needs": [], "zips": "example.org/widget@v1.0.0"}
     (machine.home / FILE_NAME).write_text(json.dumps([older, {**recent, "zips": None}]))
     machine.restart().use(machine.path("third"), PLAIN)
-    assert machine.restart().using(ModuleVersion("example.org/widget", "v1.0.0")) == [
-        machine.path("new"),
-        machine.path("old"),
-    ]
+    users = [project.directory for project in machine.restart().all() if Need(WIDGET.name) in project.build]
+    assert users == [machine.path("new"), machine.path("old")]
 
 
 def test_toolchain_is_needed_for_each_platform_of_the_team(machine):

@@ -309,3 +309,16 @@ async def test_teammates_get_no_command_source_branch_or_whole_go_sum(world, clu
     await wait_kept(bob, WIDGET)
     assert WIDGET.path.encode() in traffic
     assert b"nightin" not in traffic
+
+
+async def test_teammate_keeps_more_projects_than_a_catalog_has_sets(world, cluster, monkeypatch):
+    monkeypatch.setattr("p2pmods.protocol.replication.catalogs.MAX_SETS", 2)
+    monkeypatch.setattr("p2pmods.builds.replication.plan.MAX_SETS", 2)
+    ann = await start(cluster, "ann")
+    modules = [ModuleVersion(f"example.org/m{number}", "v1.0.0") for number in range(3)]
+    for number, module in enumerate(modules):
+        world.publish(module)
+        await add_project(world, ann, module, name=f"m{number}")
+    bob = await start(cluster, "bob", ann)
+    await wait_summary(ann, lambda summary: (summary["announced"], summary["min_copies"]) == (3, 2))
+    assert all(has(bob, module, "zip") for module in modules)
