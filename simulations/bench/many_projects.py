@@ -109,7 +109,7 @@ def _learning_rows(workspace: Workspace, node: BenchNode, directories: Sequence[
     api = read_node_file(node.data)
     assert api is not None
     command = GoCommand(directories[0], ["build"], node.environ)
-    mode = BuildMode.of(command, GoFiles(None, (), ()), workspace.go).to_json()
+    mode = BuildMode.of(command, GoFiles(None, (directories[0] / "go.mod",), ()), workspace.go).to_json()
     mode["proxies"] = WRAPPER_PROXY  # Unlike its URL, this still means the node after a restart on another port.
     before, written = _usage(node), _bytes_written(node)
     for directory in directories:

@@ -12,16 +12,16 @@ import math
 import os
 import threading
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import structlog
 import trio
 
-from p2pmods.base.concurrency.supervision import open_tasks
+from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import UserError
 from p2pmods.base.system.file_watch import change_stamp
@@ -36,7 +36,7 @@ from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gocmd.settings import GoSettings
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 
     from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.builds.projects.limits import ProjectLimits
@@ -141,11 +141,12 @@ class Follower:
         self.environ = environ
         self._projects = projects
         self._limits = limits
+        self._max_poll_duration = 2 * limits.directory_timeout  # That is enough to notice a dead disk.
         self._followed: dict[str, _Followed] = {}
         self._poller = DirectoryVisitor(limits.directory_timeout)
         self._reader = DirectoryVisitor(limits.directory_timeout)
         self._go_finder = DirectoryVisitor(limits.read_timeout)
-        self._parser = TreeParser(partial(self._reader.excused, projects.share))
+        self._parser = TreeParser(self._reader.excused(projects.share))
         self._commit_cache = CommitCache()
         self._finding_go = threading.Lock()
         self._polling = threading.Lock()
@@ -175,49 +176,64 @@ class Follower:
     def check_trees(self, timeout: float | None = None) -> set[str]:
         """Read the working trees that are new or have changed. Thread-safe. Blocks, but not indefinitely.
 
-        With a `timeout`, no read starts after so many seconds, and a tree is skipped if its files are the same as
-        before the node started. Return the directories that were left unread for lack of time.
+        With a `timeout`, no read starts after so many seconds, a slow disk is left to a background thread, and a tree
+        is skipped if its files are the same as before the node started. Return the directories that were left
+        unchecked for lack of time.
         """
+        unchecked = {project.directory for project in self._projects.all()}
+
+        def check() -> None:
+            with error_boundary("reading the projects"):
+                self._check_trees(unchecked, timeout)
+
+        if timeout is None:
+            self._check_trees(unchecked, None)
+        else:
+            thread = threading.Thread(target=check, daemon=True)
+            thread.start()
+            thread.join(timeout + self._max_poll_duration)
+        return unchecked.copy()
+
+    def _check_trees(self, unchecked: set[str], timeout: float | None) -> None:
+        """Remove each directory from `unchecked` as soon as its project is up to date."""
         deadline = math.inf if timeout is None else time.monotonic() + timeout
+        changed: set[str] = set()
         with self._projects.batch():
             self._projects.locate_exclusions()
             self._projects.restore_modes()
-            changed = self._find_changed(trusts_saved=timeout is not None)
-            if len(changed) <= MAX_UNHURRIED_TREES:
-                deadline = math.inf
-            wait = -1 if deadline == math.inf else max(deadline - time.monotonic(), 0)
-            if changed and self._reading_trees.acquire(timeout=wait):
-                try:
-                    self._read_trees(changed, deadline)
-                finally:
-                    self._reading_trees.release()
-            stuck = self._poller.stuck() | self._reader.stuck()
-            for directory in stuck:
+            with _holding(self._polling, None if timeout is None else self._max_poll_duration) as is_held:
+                if is_held:
+                    changed = self._find_changed(unchecked, trusts_saved=timeout is not None)
+            with _holding(self._reading_trees, timeout if changed else 0) as is_held:
+                if is_held and changed:
+                    self._read_trees(changed, unchecked, deadline if len(changed) > MAX_UNHURRIED_TREES else math.inf)
+            for directory in self._poller.stuck() | self._reader.stuck():
                 self._projects.update(directory, None, NOT_RESPONDING)
-        return {name for name, followed in changed.items() if self._followed.get(name) is followed} - stuck
+                unchecked.discard(directory)
 
-    def _find_changed(self, *, trusts_saved: bool) -> dict[str, _Followed | None]:
-        """Return the directories whose working trees must be read, newest first, each with its outdated entry."""
-        changed: dict[str, _Followed | None] = {}
+    def _find_changed(self, unchecked: set[str], *, trusts_saved: bool) -> set[str]:
+        """Return the directories whose working trees must be read."""
+        changed = set[str]()
         has_changed = cache(_Watch.has_changed)  # The projects in one working tree share some watches.
 
         def poll(directory: str) -> None:
             project, followed = projects[directory], self._followed.get(directory)
             if followed is None:
                 if not (trusts_saved and self._is_as_saved(project)):
-                    changed[directory] = None
+                    changed.add(directory)
             elif not self._is_current(project, followed, has_changed):
-                changed[directory] = followed
+                changed.add(directory)
             elif any(map(has_changed, followed.commits or ())):
                 followed.commits = None
+            if directory not in changed:
+                unchecked.discard(directory)
 
-        with self._polling:
-            projects = {project.directory: project for project in self._projects.all()}
-            for directory in self._followed.copy().keys() - projects.keys():  # resting or removed
-                del self._followed[directory]
-            stuck = self._reader.stuck()
-            self._poller.visit_all([name for name in projects if name not in stuck], poll)
-            return changed.copy()
+        projects = {project.directory: project for project in self._projects.all()}
+        for directory in self._followed.copy().keys() - projects.keys():  # resting or removed
+            del self._followed[directory]
+        stuck = self._reader.stuck()
+        self._poller.visit_all([name for name in projects if name not in stuck], poll)
+        return changed.copy()
 
     def _is_as_saved(self, project: KnownProject) -> bool:
         if project.problem or not (saved := self._projects.stamps.get(project.directory)):
@@ -236,7 +252,7 @@ class Follower:
         is_missing = project.directory in self._projects.missing
         return project.build, project.problem, project.location, is_missing
 
-    def _read_trees(self, changed: Mapping[str, _Followed | None], deadline: float) -> None:
+    def _read_trees(self, changed: set[str], unchecked: set[str], deadline: float) -> None:
         projects = {project.directory: project for project in self._projects.all() if project.directory in changed}
         shared = _Pass(self.environ, self._find_go)
 
@@ -246,6 +262,7 @@ class Follower:
             followed = self._followed.get(directory)  # Another thread may have read the tree meanwhile.
             if followed is None or not self._is_current(projects[directory], followed, _Watch.has_changed):
                 self._read_tree(projects[directory], shared)
+            unchecked.discard(directory)
 
         self._reader.visit_all(projects, read)
 
@@ -266,18 +283,19 @@ class Follower:
     def _read_tree(self, project: KnownProject, shared: _Pass) -> None:
         directory, inputs, started = project.directory, self._inputs(project), time.time_ns()
         watch = _Watch(watched_files(directory, project.modes), started)
-        installed = partial(self._reader.excused, shared.installed)
+        installed = self._reader.excused(shared.installed)
         tree = read_working_tree(
             Path(directory), project.modes, self.environ, installed, self._parser, project.is_settled
         )
         stamp = watch.digest(project.modes)
-        update = partial(self._reader.excused, self._projects.update)
+        update = self._reader.excused(self._projects.update)
         checkout, git_trees = None, []
         if tree.exists:
             checkout = _checkout(project, tree, shared)
             location = checkout.location
             git_trees = list(map(shared.git_tree, checkout.modules))
-            detached_at = max((item.detached_at for item in git_trees), default=0.0)
+            own = Repository.containing(checkout.root)  # A submodule that it uses is always detached.
+            detached_at = 0.0 if own is None else shared.git_tree(own).detached_at
             self._projects.missing.discard(directory)
             self._projects.extend_exclusions(real_path(directory), location)
             updated = update(
@@ -331,6 +349,17 @@ class Follower:
                 followed[project.directory].results = results
                 followed[project.directory].commits = watches
             await wait_turn()
+
+
+@contextmanager
+def _holding(lock: threading.Lock, timeout: float | None) -> Iterator[bool]:
+    """Hold a lock if it becomes free in time, and yield whether it did."""
+    is_held = lock.acquire(timeout=-1 if timeout is None else timeout)
+    try:
+        yield is_held
+    finally:
+        if is_held:
+            lock.release()
 
 
 def _checkout(project: KnownProject, tree: WorkingTree, shared: _Pass) -> Checkout:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 import threading
+import time
 from collections import deque
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, ParamSpec, TypeVar
@@ -28,6 +29,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 _SAMPLE_INTERVAL: Final = 0.1  # seconds between checks of whether the visiting threads make progress
+_MAX_IDLE_CPU_TIME: Final = 0.005  # seconds in one interval, if the process only waits
 
 
 @dataclass(eq=False)
@@ -109,30 +111,44 @@ class DirectoryVisitor:
         with self._changed:
             waiting = deque(directory for directory in directories if directory not in self._visits)
             threads = 1
+            needs_threads = True
             while waiting or len(self.stuck()) < len(self._visits):
-                is_stalled = self._visits and all(item.blocked for item in self._visits.values())
-                if waiting and (threads == 1 or is_stalled):
+                if waiting and needs_threads:
                     for _ in range(min(threads, len(waiting))):
                         threading.Thread(target=self._work, args=(waiting, visit), daemon=True).start()
                     threads *= 2
-                if not self._changed.wait(_SAMPLE_INTERVAL):
-                    for directory in self._visits.keys() - self.stuck():
-                        self._visits[directory].sample()
+                needs_threads = self._wait_for_sample()
             return self.stuck()
+
+    def _wait_for_sample(self) -> bool:
+        """Wait for one interval. Return whether a dead or a slow disk has held up all visits meanwhile."""
+        before, cpu_time = set(self._visits), time.process_time()
+        if self._changed.wait(_SAMPLE_INTERVAL):
+            return False
+        for directory in self._visits.keys() - self.stuck():
+            self._visits[directory].sample()
+        visits = self._visits.values()
+        if not visits or self._visits.keys() != before or any(item.is_excused for item in visits):
+            return False
+        return time.process_time() - cpu_time < _MAX_IDLE_CPU_TIME or all(item.blocked for item in visits)
 
     def stuck(self) -> set[str]:
         with self._changed:
             return {directory for directory, item in self._visits.items() if item.blocked >= self._timeout}
 
-    def excused(self, work: Callable[P, T], /, *arguments: P.args, **options: P.kwargs) -> T:
-        """From a visit, call a function that may wait for something other than the directory, such as a lock."""
-        with self._changed:
-            (visit,) = (item for item in self._visits.values() if item.thread == threading.get_ident())
-        visit.is_excused = True
-        try:
-            return work(*arguments, **options)
-        finally:
-            visit.is_excused = False
+    def excused(self, work: Callable[P, T]) -> Callable[P, T]:
+        """Wrap a function in which a visit may wait for something other than a directory, such as a lock."""
+
+        def call(*arguments: P.args, **options: P.kwargs) -> T:
+            with self._changed:
+                (visit,) = (item for item in self._visits.values() if item.thread == threading.get_ident())
+            visit.is_excused = True
+            try:
+                return work(*arguments, **options)
+            finally:
+                visit.is_excused = False
+
+        return call
 
     def _work(self, waiting: deque[str], visit: Callable[[str], None]) -> None:
         directory = ""

@@ -189,13 +189,18 @@ def _read(data: Path) -> Saved | None:
 
 
 def _read_journal(journal: Path, journal_id: str) -> list[Any]:
-    """Return the complete entries with this ID. A crash may have cut off the last one."""
+    """Return the complete entries with this ID. A crash may have cut off or damaged the last one."""
     try:
         *lines, _ = read_regular(journal, MAX_JOURNAL_SIZE).split(b"\n")
     except FileNotFoundError:
         return []
     prefix = f"{journal_id} ".encode()
-    return [json.loads(line.removeprefix(prefix)) for line in lines if line.startswith(prefix)]
+    entries = []
+    for line in lines:
+        if line.startswith(prefix):
+            with suppress(ValueError):
+                entries.append(json.loads(line.removeprefix(prefix)))
+    return entries
 
 
 def _entries(journal: Path, saved: Any) -> list[Any]:

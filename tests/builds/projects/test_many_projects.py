@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import random
 import threading
 import time
@@ -109,8 +110,8 @@ def test_crash_loses_no_project_no_choice_and_no_private_pattern(tmp_path, seed)
                 projects.add(directory, settings, needs(1), is_local=action < 0.2)
             else:
                 projects.use(directory, settings, needs(2))
-            with journal.open("ab") as file:  # The crash cuts off a line, or leaves the previous journal.
-                file.write(before[:30] if file.tell() else before)
+            with journal.open("ab") as file:  # The crash damages a line, or leaves the previous journal.
+                file.write(before[:30] + chance.choice([b"", b"\0\n"]) if file.tell() else before)
             assert choices(start(tmp_path)) == choices(projects)
 
 
@@ -180,3 +181,27 @@ def test_waiting_for_the_list_is_not_a_dead_disk(desk, timeouts_passed):
     desk.projects.on_changed.append(lambda _modules: timeouts_passed.wait(30))  # This runs with the list's lock.
     follower.Follower(desk.projects, desk.follower.environ, replace(QUICK, directory_timeout=0.2)).check_trees()
     assert (timeouts_passed.is_set(), desk.projects.all()[0].problem) == (True, "")
+
+
+def test_report_does_not_wait_for_a_slow_disk_or_for_an_earlier_check(desk, monkeypatch):
+    slow = str(write_files(desk.clone, module(1)))
+    desk.projects.use(slow, PLAIN)
+    release, read = threading.Event(), follower.read_working_tree
+    monkeypatch.setattr(project_read_threads._Visit, "sample", lambda _visit: None)  # It keeps making progress.
+    monkeypatch.setattr(follower, "read_working_tree", lambda *arguments: release.wait(30) and read(*arguments))
+    impatient = follower.Follower(desk.projects, desk.follower.environ, replace(QUICK, directory_timeout=0.05))
+    assert [impatient.check_trees(timeout=0), impatient.check_trees(timeout=0)] == [{slow}, {slow}]
+    release.set()
+    assert impatient.check_trees() == set()
+    assert desk.projects.all()[0].build
+
+
+@pytest.mark.slow
+@pytest.mark.posix("the tests run Git with a Unix PATH")
+def test_detached_member_does_not_make_a_workspace_an_old_checkout(desk):
+    desk.start(module(1))
+    desk.projects.use(str(write_files(desk.home, {"go.work": "go 1.21\nuse ./clone\n"})), PLAIN)
+    git(desk.clone, "checkout", "-q", "--detach")
+    os.utime(desk.clone / ".git" / "HEAD", (time.time() + 60,) * 2)
+    desk.follower.check_trees()
+    assert [project.directory for project in desk.projects.all() if project.checked_out_at] == [str(desk.clone)]
