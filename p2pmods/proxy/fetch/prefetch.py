@@ -91,6 +91,7 @@ class Prefetcher:
         # Twice the limit for one command, so that one command's slow files do not block another's.
         self._limiter = trio.CapacityLimiter(2 * MAX_IN_FLIGHT)
         self._background_limiter = trio.CapacityLimiter(MAX_IN_FLIGHT)
+        self._idle_lock = trio.Lock()
         self._pacer = sources.upstream.download_pacer
         self._sessionless, self._sessionless_expiry = PrefetchPlan(), -math.inf
 
@@ -160,7 +161,8 @@ class Prefetcher:
 
         async def fetch() -> None:
             Waiters().attach_current_task()
-            await self._prover.wait_idle()
+            async with self._idle_lock:  # A command may leave hundreds of these tasks, and only one needs to poll.
+                await self._prover.wait_idle()
             async with self._background_limiter, self._pacer.turn():
                 if self._privacy.may_prefetch(key.module.path) and await self._may_fetch():
                     with suppress(FetchFailed, StoreError):
