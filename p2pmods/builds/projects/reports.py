@@ -97,7 +97,7 @@ class ProjectReports:
         rows = repository_rows(reports, resting)
         active = [row for row in rows if row["state"] in ACTIVE]
         summary: ProjectsSummary = {
-            **_counts(reports, len(ready), len(resting)),
+            **_counts(reports, len(ready), len(resting)),  # type: ignore[typeddict-item]  # It has no `vanished`.
             "by_repository": _counts(active, sum(row["state"] == "ready" for row in rows), len(rows) - len(active)),
             "repositories": rows,
             "removed": self._removed(),

@@ -42,13 +42,15 @@ def project_lines(report: ProjectsReport, *, is_running: bool, needs_start: bool
     repositories = repository_rows(projects, resting)
     details = {item["directory"]: _readiness(item) for item in projects}
     rows = []
+    examples: dict[str, str] = {}  # a directory for each reason that no row gives
     for item in repositories:
         readiness = details.get(item["worst"], "resting")
         if list(item["paths"].values()) != [[ROOT]]:
             if item["state"] in ("unknown", "refused"):
-                notes.append(f"{printable(item['worst'], 1000)}: {readiness.removeprefix('unknown: ')}")
+                examples.setdefault(readiness.removeprefix("unknown: "), printable(item["worst"], 1000))
             readiness = printable(_states_text(item), 1000)
         rows.append((printable(item["directory"], 1000), readiness, _copies(item, is_running=is_running), _use(item)))
+    notes += [f"{directory}: {reason}" for reason, directory in examples.items()]
     if resting:
         notes.append(
             "The node downloads nothing for a resting project, and does not check it, until you build it again."

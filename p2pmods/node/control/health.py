@@ -195,7 +195,7 @@ def _goproxy(report: StatusReport) -> Iterator[Finding]:
 def _refused_in_use(report: StatusReport) -> Iterator[Finding]:
     users: dict[tuple[str, str], list[ProjectPlace]] = {}
     for item in report.get("refused_in_use", []):
-        place = item.get("place", {"directory": item["project"]})
+        place: ProjectPlace = item.get("place") or {"directory": item["project"]}
         users.setdefault((item["reason"], item["advice"]), []).append(place)
     for (reason, advice), places in users.items():
         for name in describe(places):
