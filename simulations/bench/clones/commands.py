@@ -60,8 +60,12 @@ def outage_commands(clone: Clone) -> list[Command]:
 
 def download_command(clone: Clone) -> Command:
     """Return what a careful developer without a node runs in advance."""
-    steps = [(module, "go mod download") for module in clone.modules(clone.working)]
-    return Command(clone, "download", clone.working, _lines(clone, clone.working, steps))
+    return in_every_module(clone, clone.working, "go mod download")
+
+
+def in_every_module(clone: Clone, commit: str, line: str) -> Command:
+    steps = [(module, line) for module in clone.modules(commit)]
+    return Command(clone, line, commit, _lines(clone, commit, steps))
 
 
 def pinned_toolchain(clone: Clone, commit: str) -> str | None:
@@ -80,7 +84,7 @@ def _working_tree_commands(clone: Clone) -> Iterator[Command]:
     yield command("test", (main, _TEST), is_daily=True)
     yield command("other modules", *((module, _TEST) for module in others))
     yield command("tools", *_required_tools(clone))
-    for tool, is_daily in _installed_tools(clone).items():
+    for tool, is_daily in installed_tools(clone).items():
         yield command(f"install {tool}", (main, f"go install -n {tool}"), is_daily=is_daily)
     yield command("tidy", *((module, "go mod tidy -diff") for module in (main, *others)))
     if vendored := clone.lines(clone.working, "^#", f"{main}/vendor/modules.txt"):
@@ -100,7 +104,7 @@ def _required_tools(clone: Clone) -> Iterator[tuple[str, str]]:
             yield posixpath.dirname(file), f"go list -deps {' '.join(packages)}"
 
 
-def _installed_tools(clone: Clone) -> dict[str, bool]:
+def installed_tools(clone: Clone) -> dict[str, bool]:
     """Return each tool that is named as PKG@VERSION, and whether building or testing installs it."""
     makefile = "\n".join(clone.lines(clone.working, ".", "Makefile*", "*.mk", ":!vendor"))
     directives = "\n".join(clone.lines(clone.working, "^//go:generate ", "*.go", ":!vendor"))

@@ -16,12 +16,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed
-from simulations.bench.clones.commands import first_error, pinned_toolchain
+from simulations.bench.clones.commands import first_error, in_every_module, installed_tools, pinned_toolchain
 from simulations.bench.clones.history import checkout_line
-from simulations.bench.everyday.mirrors import CacheFiller
+from simulations.bench.everyday.mirrors import REQUIREMENT, CacheFiller
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from simulations.bench.clones.commands import Command
     from simulations.bench.clones.history import Clone
@@ -39,11 +39,9 @@ class GrowingMirror(CacheFiller):
         super().__init__(workspace, proxy, directory / "gopath")
         self._files.mkdir(parents=True, exist_ok=True)
         self._state_file = directory / "state.json"
-        state = json.loads(self._state_file.read_text()) if self._state_file.exists() else {}
-        self._errors: dict[str, str] = state.get(
-            "errors", {}
-        )  # of the control, by commit and line; empty if it worked
-        self._tried: set[str] = set(state.get("tried", ()))
+        self._errors: dict[str, str] = {}  # of the control, by commit and line; empty if it worked
+        self._tried: set[str] = set()
+        self._load()
 
     @property
     def modules(self) -> Path:
@@ -65,18 +63,15 @@ class GrowingMirror(CacheFiller):
         return replace(command, lines=working), [f"{line}: {error}" for line, error in errors.items() if error]
 
     def fill(self, clones: Sequence[Clone]) -> None:
-        """Add the files that go.sum files list and the pinned toolchains, at every commit that a node may keep."""
-        platform = "-".join(self._go(self._scratch, "env", "GOOS", "GOARCH").split())
-        files = set()
+        """Add what a node may request beyond the files of the commands, which the control must have run."""
+        files: set[str] = set()
         for clone in clones:
-            for commit in clone.kept_commits():
-                for line in set(clone.lines(commit, _SUM_LINE, "*go.sum", "*go.work.sum")):
-                    path, version, _ = line.split()
-                    name = version.replace("/go.mod", ".mod") if version.endswith("/go.mod") else f"{version}.zip"
-                    files.add(_escaped(f"{path}/@v/{name}"))
-                if toolchain := pinned_toolchain(clone, commit):
-                    files.add(f"golang.org/toolchain/@v/v0.0.1-{toolchain}.{platform}.zip")
-        self._add(files | self._metadata())
+            for commit in (clone.working, clone.main):
+                self.control(in_every_module(clone, commit, "go list -mod=readonly -m -e all"))
+            files.update(self._listed_files(clone))
+            for tool in installed_tools(clone):
+                files.update(self._required_zips(tool))
+        self._add(set(map(_escaped, files)) | self._metadata())
 
     def fill_gaps(self, not_found: Iterable[str]) -> list[str]:
         """Try to add the files for these request paths. Return those whose 404 the real upstream would not send."""
@@ -85,6 +80,26 @@ class GrowingMirror(CacheFiller):
         return sorted(
             path for path, file in files.items() if path.startswith("/tile/") or (self._files / file).exists()
         )
+
+    def _listed_files(self, clone: Clone) -> Iterator[str]:
+        """Yield the files in go.sum files and the pinned toolchains, at every commit that a node may keep."""
+        platform = "-".join(self._go(self._scratch, "env", "GOOS", "GOARCH").split())
+        for commit in clone.kept_commits():
+            for line in set(clone.lines(commit, _SUM_LINE, "*go.sum", "*go.work.sum")):
+                path, listed, _ = line.split()
+                version, _, go_mod = listed.partition("/")
+                yield f"{path}/@v/{version}.{'mod' if go_mod else 'zip'}"
+            if toolchain := pinned_toolchain(clone, commit):
+                yield f"golang.org/toolchain/@v/v0.0.1-{toolchain}.{platform}.zip"
+
+    def _required_zips(self, tool: str) -> Iterator[str]:
+        """Yield the zips that the go.mod of PKG@VERSION requires, which a node prefetches."""
+        package, _, query = _escaped(tool).partition("@")
+        for module in (Path(package), *Path(package).parents):
+            for file in (self._files / module).glob("@v/*.zip"):
+                if query in (file.stem, "latest") and file.with_suffix(".mod").exists():
+                    required = REQUIREMENT.findall(file.with_suffix(".mod").read_text())
+                    yield from (f"{path}/@v/{version}.zip" for path, version in required)
 
     def _add(self, files: set[str]) -> None:
         new = [self._files / name for name in sorted(files - self._tried) if "/@" in name]
@@ -146,7 +161,14 @@ class GrowingMirror(CacheFiller):
         )
         return first_error(done.stderr) if done.returncode else ""
 
+    def _load(self) -> None:
+        if self._state_file.exists():
+            state = json.loads(self._state_file.read_text())
+            self._errors |= state["errors"]
+            self._tried.update(state["tried"])
+
     def _save(self) -> None:
+        self._load()  # Another run may have added to it.
         self._state_file.write_text(json.dumps({"errors": self._errors, "tried": sorted(self._tried)}, indent=1))
 
 

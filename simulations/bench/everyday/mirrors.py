@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 EMPTY_GO_MOD: Final = "module example.com/app\n\ngo 1.24\n"
 _PARALLEL_COMMANDS: Final = 8
-_REQUIREMENT: Final = re.compile(r"^(?:require |\t)([\w.~/-]+) (v\S+)(?: //.*)?$", re.MULTILINE)
+REQUIREMENT: Final = re.compile(r"^(?:require |\t)([\w.~/-]+) (v\S+)(?: //.*)?$", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,8 +72,9 @@ class CacheFiller:
             head = (self._scratch / "pkg/sumdb" / database.name / "latest").read_bytes()
             (database / "latest").write_bytes(head)
             for lookup in (database / "lookup").rglob("*@*"):
-                record, separator, _ = lookup.read_bytes().partition(b"\n\n")
-                lookup.write_bytes(record + separator + head)
+                record, separator, old_head = lookup.read_bytes().partition(b"\n\n")
+                if old_head != head:
+                    lookup.write_bytes(record + separator + head)
 
     def _module_of(self, file: Path) -> str:
         escaped = f"{file.parents[1].relative_to(self._files)}@{file.stem}"
@@ -123,7 +124,7 @@ class _Copier(CacheFiller):
         self._for_each("mod download", self._go(work, "list", "-m", "-e", "all").replace(" ", "@").split()[1:])
         self._go(work, "list", "-m", "-e", "-u", "all")
         go_mods = "\n".join(file.with_suffix(".mod").read_text() for file in self._files.rglob("@v/*.zip"))
-        self._for_each("mod download", map("@".join, _REQUIREMENT.findall(go_mods)))
+        self._for_each("mod download", map("@".join, REQUIREMENT.findall(go_mods)))
 
     def _download_project(self, project: str, source: Path) -> None:
         """Download a project's source, every file that its go.sum lists, and the metadata of its upgrades."""
