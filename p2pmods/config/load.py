@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.base.errors import UserError
 from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.ci import is_ci_job
 from p2pmods.config.broken_files import tolerate, unreported_problems
 from p2pmods.config.go_upstream import UpstreamChooser
 from p2pmods.config.private_lists import (
@@ -140,7 +141,7 @@ class _Loader:
         self._has_run_go = False
 
     def config(self) -> Config:
-        if self.environ.get("CI"):  # Other machines on a CI network may belong to anyone.
+        if is_ci_job(self.environ):  # Other machines on a CI network may belong to anyone.
             self.given.setdefault("mdns", RawValue(False, "environment CI"))
         if port := read_port(data_path(self.given["data"]) / LISTEN_PORT_FILE):
             self.given.setdefault("listen", RawValue(f"{DEFAULT_HOST}:{port}", LISTEN_PORT_FILE))

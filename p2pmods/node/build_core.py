@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.base.concurrency.deferred_writes import DeferredWrites
 from p2pmods.base.concurrency.foreground import Foreground
+from p2pmods.base.system.ci import is_ci_job
 from p2pmods.builds.projects.registry import Projects
 from p2pmods.builds.sessions.session import SessionRegistry
 from p2pmods.config.changed_settings import ChangedSettings
@@ -111,7 +112,7 @@ def build_core(
         has_upload_limit=not config.upload_limit.is_automatic, metered=config.metered, full_reason=full_reason
     )
     # A temporary node and a CI job are gone before their copies could help anyone.
-    is_lasting = not context.is_temporary and not context.environ.get("CI")
+    is_lasting = not context.is_temporary and not is_ci_job(context.environ)
     is_off = config.replicate is Replicate.OFF
     has_mesh = config.mesh and config.sumdb is not None
     keeps_projects = not is_off and (is_lasting or (config.replicate is not None and not context.is_temporary))

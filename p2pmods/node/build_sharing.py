@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pmods.base.problems import Problem
+from p2pmods.base.system.ci import is_ci_job
 from p2pmods.builds.buildcache.service import BuildCache
 from p2pmods.builds.projects.location import UNKNOWN
 from p2pmods.builds.replication.audience import Audience
@@ -78,7 +79,7 @@ def build_sharing(
         parts = MeshParts(
             key=key,
             names=core.names,
-            is_ci=bool(context.environ.get("CI")),
+            is_ci=is_ci_job(context.environ),
             store=store,
             upstream=upstream.client,
             sumdb=sumdb.client,

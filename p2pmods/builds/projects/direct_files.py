@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError
+from p2pmods.base.system.ci import is_ci_job
 from p2pmods.config.self_address import SelfAddresses
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.values import Address
@@ -78,7 +79,7 @@ class GoRoutes:
     @property
     def is_workstation(self) -> bool:
         """Whether plain `go` commands matter. A CI job uses `p2pmods run`, and a server serves other machines."""
-        return not self.is_server and not self.environ.get("CI")
+        return not self.is_server and not is_ci_job(self.environ)
 
     def of(self, mode: BuildMode) -> GoRoute:
         """Return the route that a build in `mode` would take now. Blocks."""

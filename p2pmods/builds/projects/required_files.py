@@ -74,6 +74,8 @@ def check_consistency(project: Project) -> None:
     files, mods, sums, required = project.files, project.mods, project.sums, project.required
     if files.work is not None and len(mods) < len(used_directories(files.work)):
         raise UserError(f"{files.work} uses a directory that has no go.mod")
+    if files.work is not None and not mods:
+        raise UserError(f"{files.work} uses no module\nhint: add one with `go work use DIR`, or delete the file")
     if not all(mod.module_path for mod in mods):
         raise UserError(f"{files.root}: a go.mod has no module directive")
     if files.is_vendored:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import UserError, printable
 from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.ci import is_ci_job
 from p2pmods.builds.projects.location import locate, real_path
 from p2pmods.cli.terminal.output import hint_lines
 from p2pmods.go.gocmd.project import find_go_files
@@ -33,7 +34,7 @@ def not_kept_lines(report: ProjectsReport | ProjectsSummary, *, is_running: bool
         project = project_at(Path.cwd())
     except (UserError, OSError, ValueError):  # `go` cannot build here either.
         return []
-    if project is None or "repositories" not in report or os.environ.get("CI"):
+    if project is None or "repositories" not in report or is_ci_job():
         return []
     reason = _reason(report, real_path(project))
     advice = f"to keep its modules for offline builds, run `{suggest('projects add')}`"

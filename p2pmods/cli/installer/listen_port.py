@@ -23,6 +23,7 @@ from urllib.parse import urlsplit
 from p2pmods.base.errors import UserError, problem_of
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.accounts import is_only_user, own_account
+from p2pmods.base.system.ci import is_ci_job
 from p2pmods.base.system.files import write_atomic
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, inherited_flags
@@ -110,7 +111,7 @@ def _may_keep_port(data: Path, flags: Mapping[str, object], caller: Caller) -> b
     account = own_account()
     if caller is Caller.FOREGROUND:  # Scripts and health checks expect servers and CI jobs on the default port.
         is_server = (account is not None and account.is_system) or "seed" in collect(flags, os.environ)[0]
-        if is_server or os.environ.get("CI") or (data / identity_file.FILE_NAME).exists():
+        if is_server or is_ci_job() or (data / identity_file.FILE_NAME).exists():
             return True
     return is_only_user(account)
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError, printable
 from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.ci import CI_VARIABLE, is_ci_job
 from p2pmods.base.system.onefile import install_directory
 from p2pmods.cli.client.control_api import RunningNode, find_node
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_service_settings
@@ -56,19 +57,24 @@ class ServicePlan:
 
 
 def _shell_settings(
-    flags: Mapping[str, object], data: Path, earlier: ServiceSettings | None = None
+    flags: Mapping[str, object], data: Path, earlier: ServiceSettings | None = None, *, may_be_job: bool = False
 ) -> tuple[ServiceSettings, Config]:
     """Return what to save for a service with `flags` and this shell's variables, and the settings of its node."""
     settings = settings_to_save(flags, os.environ, data, earlier=earlier)
+    if may_be_job and is_ci_job() and (earlier is None or is_ci_job(earlier.environ)):
+        settings = replace(settings, environ={**settings.environ, CI_VARIABLE: "true"})
     config = load_service_settings(settings, flags)
     extra = extra_variables(config, os.environ, {} if earlier is None else earlier.environ)
     return replace(settings, environ=extra | settings.environ), config
 
 
-def plan_service(flags: Mapping[str, object]) -> ServicePlan:
-    """Plan a service with `flags`, added to those of an earlier one on the same data directory. Raises UserError."""
+def plan_service(flags: Mapping[str, object], *, may_be_job: bool = True) -> ServicePlan:
+    """Plan a service with `flags`, added to those of an earlier one on the same data directory. Raises UserError.
+
+    The service is that of a CI job only if it `may_be_job`, and a job has created it.
+    """
     data = data_directory_from_flags(flags)
-    settings, config = _shell_settings(flags, data, settings_for(data))
+    settings, config = _shell_settings(flags, data, settings_for(data), may_be_job=may_be_job)
     return _compare(replace(settings, is_background=not service_manager().is_available()), config)
 
 
@@ -87,7 +93,7 @@ def plan_saved_service(data: Path) -> ServicePlan:
     """Plan the service that was saved for `data`. Without one, any running node will do. Raises UserError."""
     node = lifecycle.wait_and_find_node(data)
     saved = settings_for(data)
-    settings, config = (saved, load_service_settings(saved)) if saved else _shell_settings({}, data)
+    settings, config = (saved, load_service_settings(saved)) if saved else _shell_settings({}, data, may_be_job=True)
     manager = manager_of(saved)
     if node is not None:
         lifecycle.check_lasting(node, data)

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import InvalidPath, InvalidVersion, UsageError, printable
+from p2pmods.base.system.ci import is_ci_job
 from p2pmods.builds.projects.required_files import no_project_error, required_toolchain
 from p2pmods.cli.modules.targets import LATEST, split_target
 from p2pmods.go.gocmd.project import find_go_files, is_vendored, load_go_mod, read_sums
@@ -159,11 +160,6 @@ def workspace_of(directory: Path) -> Path | None:
     """Return the go.work that uses the module in `directory`, a real path, if any. Raises UserError."""
     files = find_go_files(directory, os.environ)
     return files.work if files and any(mod.parent.resolve() == directory for mod in files.mods) else None
-
-
-def is_ci_job() -> bool:
-    """Return whether this is a CI job, which builds one project at one commit and has no use for the others."""
-    return bool(os.environ.get("CI"))
 
 
 def _add_tree(plan: GetPlan, directory: Path) -> None:

@@ -22,6 +22,7 @@ import click
 from p2pmods.base.errors import P2pmodsError, StoreInUse, UserError, printable
 from p2pmods.base.problems import Code
 from p2pmods.base.suggested_commands import quoted, suggest
+from p2pmods.base.system.ci import is_ci_job
 from p2pmods.base.system.state_files import BrokenFile
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.projects.needs import needs_of
@@ -57,6 +58,7 @@ from p2pmods.config.policy.marks import Mark, MarkState
 from p2pmods.config.rule_warnings import rule_warnings
 from p2pmods.go.gocmd.arguments import plain_build
 from p2pmods.go.gocmd.build_mode import WRAPPER_PROXY, BuildMode
+from p2pmods.go.gocmd.project import find_go_files
 from p2pmods.go.gocmd.run_go import find_go
 from p2pmods.go.gocmd.toolchain_selection import toolchain_name
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
@@ -144,6 +146,7 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
     files = command.find_files()
     if files is None:
         raise no_project_error(directory)
+    _require_in_workspace(directory, files)
     data_dir = data_directory(data)
     used = (module.path for module, _ in files.read().sums.modules)
     config = load_settings({"data": str(data_dir)}, show_notices=False)
@@ -153,7 +156,7 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
         verdict = _check_with_go(files, directory, data_dir) or _check_with_go_sum(files, data_dir)
         mode = BuildMode.of(command, files)
         routes = shell_routes(config, find_node(data_dir))
-        if not os.environ.get("CI"):  # A job builds with `p2pmods run`, which requests private modules too.
+        if not is_ci_job():  # A job builds with `p2pmods run`, which requests private modules too.
             verdict = _with_direct(verdict, files, routes, replace(mode, proxies=shell_proxies()))
         if not str(mode) and directory.samefile(files.directory):  # Otherwise the user asks about one build.
             verdict = _with_earlier_builds(verdict, files, routes, mode)
@@ -235,6 +238,18 @@ def _require_policies(config: Config, node: RunningNode | None) -> None:
         if problem.code == Code.POLICY_UNKNOWN:
             raise UserError(problem.text, hint=problem.hint)
         warn(str(problem))
+
+
+def _require_in_workspace(directory: Path, files: GoFiles) -> None:
+    """Raise UserError if `directory` is in a module that the go.work above it leaves out."""
+    alone = None if files.work is None else find_go_files(directory, {"GOWORK": "off"})
+    if alone is None or not alone.mods or not alone.directory.resolve().is_relative_to(files.directory.resolve()):
+        return
+    if not any(map(alone.root.samefile, files.mods)):
+        raise UserError(
+            f"`go` refuses to build {alone.directory}, because {files.work} does not use it",
+            hint="run `go work use .` there, or set GOWORK=off",
+        )
 
 
 def _check_with_go(files: GoFiles, directory: Path, data: Path) -> BuildVerdict | None:
@@ -337,7 +352,7 @@ def _with_earlier_builds(verdict: BuildVerdict, files: GoFiles, routes: GoRoutes
     data = routes.data
     shell = shell_mode()
     known = Projects(data, time.time, ProjectLimits()).find(str(files.directory))
-    for mode in known.modes if known is not None and verdict.builds and not os.environ.get("CI") else ():
+    for mode in known.modes if known is not None and verdict.builds and not is_ci_job() else ():
         if mode == own or (used := mode.find_files(files.directory)) is None:
             continue
         other = verdict

@@ -12,10 +12,11 @@ import click
 
 from p2pmods.base.errors import UserError, printable_problem
 from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.ci import is_ci_job
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.client.settings_and_store import load_settings
-from p2pmods.cli.modules.get_plan import GetPlan, is_ci_job, plan_targets
+from p2pmods.cli.modules.get_plan import GetPlan, plan_targets
 from p2pmods.cli.options import complete_files, json_option, with_settings
 from p2pmods.cli.report.failures import failure_lines
 from p2pmods.cli.report.outage_note import reporting_outage

@@ -43,6 +43,7 @@ from p2pmods.cli.commands.teams.team_plan import (
 )
 from p2pmods.cli.installer import build_cache
 from p2pmods.cli.installer.apply import Outcome, apply
+from p2pmods.cli.installer.go.editor import AWAITS_EDITS
 from p2pmods.cli.installer.go.goprivate import shared_via_git
 from p2pmods.cli.installer.rollback import Rollback
 from p2pmods.cli.installer.service import lifecycle
@@ -388,6 +389,8 @@ def _pending_text(outcome: Outcome, team: SwarmReport | None) -> str | None:
             "p2pmods is set up, but macOS blocks the node from the local network, so it cannot reach any peer."
             f"{HINT}{macos.ALLOW_HINT}, then run `{suggest('stop')}` and `{suggest('start')}`"
         )
+    if outcome.done.go is not None and outcome.done.go.is_left_to_user:
+        return "p2pmods is set up, except for Go's settings."
     if outcome.reach.gaps:
         return "p2pmods is set up, but the node cannot reach its upstream."
     if team is None or (team["membership"]["state"] != "pending" if "membership" in team else team["members"]):
@@ -408,7 +411,9 @@ def _result_rows(plan: Plan, node: RunningNode, swarms: list[SwarmReport]) -> It
     yield "Node", f"running {place} at {node.api}"
     if plan.service.settings.is_background:
         yield "Autostart", f"none; {background_advice()}"
-    if direct := shared_via_git(data, os.environ):
+    if plan.go.is_left_to_user:
+        yield "Go", AWAITS_EDITS
+    elif direct := shared_via_git(data, os.environ):
         yield "Go", f"uses the node, and your Git host for {direct}"
     else:
         yield "Go", f"uses the node{f', also for {plan.patterns}' if plan.patterns else ''}"

@@ -203,7 +203,8 @@ def make_plan(request: Request, *, may_ask: bool) -> Plan:
             f"cannot make `go` request private modules from the node, because {obstacle}",
             hint="use `--private-via git`",
         )
-    service = plan_service(request.flags)
+    is_for_person = request.is_alone or request.name is not None or request.is_invited
+    service = plan_service(request.flags, may_be_job=not is_for_person)
     return _make_plan(request, service, _plan_team(request, service.config, may_ask=may_ask))
 
 

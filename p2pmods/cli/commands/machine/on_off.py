@@ -15,7 +15,7 @@ from p2pmods.cli.commands.machine.init_plan import Request
 from p2pmods.cli.commands.machine.setup import setup_warnings
 from p2pmods.cli.commands.teams.team_plan import current_teams, setup_advice
 from p2pmods.cli.installer.apply import apply
-from p2pmods.cli.installer.go.editor import read_state
+from p2pmods.cli.installer.go.editor import AWAITS_EDITS, read_state
 from p2pmods.cli.installer.go.goprivate import override_warnings
 from p2pmods.cli.installer.go.goproxy import overriding_variable, redacted_value, require_effect
 from p2pmods.cli.installer.plan import Difference, is_in_go_settings, observe, plan_go, plan_on
@@ -117,14 +117,15 @@ def _turn_on(directory: Path, advice: str) -> None:
     outcome = apply(difference)
     assert outcome.node is not None
     done = outcome.done
-    repairs = [] if was_off else done.repairs()
+    is_left_to_user = done.go is not None and done.go.is_left_to_user
+    repairs = [] if was_off or is_left_to_user else done.repairs()
     rows = [("Node", f"running at {outcome.node.api}"), *(("Repair", text) for text in repairs)]
     if done.go is None or not (done.go.record or done.go.proxy_edit):
         notes = [f"hint: {advice}"]
     elif variable := overriding_variable(done.go, done.machine.config):
         notes = [f"warning: this shell's GOPROXY={variable} overrides Go's settings\nhint: unset it"]
     else:
-        rows.append(("Go", "uses the node"))
+        rows.append(("Go", AWAITS_EDITS if is_left_to_user else "uses the node"))
         notes = list(setup_warnings(done))
     echo("p2pmods is on, and its setup was repaired." if repairs else f"p2pmods is {'already ' * (not was_off)}on.")
     print_rows(rows)

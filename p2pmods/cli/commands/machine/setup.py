@@ -93,6 +93,8 @@ def _use_node(flags: Mapping[str, object], goal: Goal) -> None:
     assert change.record is not None
     outcome = apply(Difference(machine, goal, change))
     print_messages(outcome.messages)
+    if change.is_left_to_user:
+        raise UserError("cannot change Go's settings", hint="make the changes above")
     new = redacted_value(change.record.written, config)
     if change.proxy_edit:
         echo("The `go` command now uses p2pmods.")
@@ -191,7 +193,7 @@ def undo(flags: Mapping[str, object], goal: Goal = Goal.UNDONE) -> None:
     edit = change.proxy_edit
     if edit is None:
         echo("Nothing to undo for GOPROXY: Go's env file does not list this node.")
-    else:
+    elif not change.is_left_to_user:
         echo(f"Restoring GOPROXY with `{redacted_command(edit, config)}`.")
     outcome = apply(Difference(machine, goal, change))
     print_messages(outcome.messages)

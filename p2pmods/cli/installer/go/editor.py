@@ -13,17 +13,18 @@ patterns that were added for teams.
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.base.errors import UserError, describe_error
+from p2pmods.base.errors import UserError, describe_error, printable
 from p2pmods.base.system.files import read_regular
 from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.cli.installer.go.open_programs import SavedSettings, restart_request
-from p2pmods.cli.terminal.output import warn
+from p2pmods.cli.terminal.output import echo, echo_command, warn
 from p2pmods.config import setup_record
 from p2pmods.config.broken_files import read_or_tolerate, tolerate
 from p2pmods.config.pattern_normalization import (
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
     from p2pmods.cli.installer.rollback import Rollback
     from p2pmods.config.setup_record import SetupRecord
 
+AWAITS_EDITS: Final = "waits for the changes above"  # the state of `go` if a change `is_left_to_user`
 ADDED_FILE: Final = "go-private.json"
 
 
@@ -71,6 +73,7 @@ class GoState:
     record: SetupRecord | None
     damage: BrokenFile | None = None
     goprivate: str = ""  # this shell's variable
+    is_read_only: bool = False  # `env_file` belongs to a tool such as Home Manager
 
     @property
     def setup(self) -> SetupRecord | None:
@@ -141,6 +144,10 @@ class Change:
         return not self.edits and self.record == self.state.record
 
     @property
+    def is_left_to_user(self) -> bool:
+        return bool(self.edits) and self.state.is_read_only
+
+    @property
     def proxy_edit(self) -> Edit | None:
         return next((edit for edit in self.edits if edit.stage is Stage.PROXY), None)
 
@@ -176,7 +183,13 @@ def read_state(data: Path, environ: Mapping[str, str]) -> GoState:
     saved = {name: settings.get(name) for name in GO_NAMES}
     goproxy = values.get("GOPROXY", "")
     goprivate = environ.get("GOPRIVATE", "")
-    return GoState(data, go, file, goproxy, read_env_file(file), saved, read_added(data), record, damage, goprivate)
+    contents, added = read_env_file(file), read_added(data)
+    return GoState(data, go, file, goproxy, contents, saved, added, record, damage, goprivate, _is_read_only(file))
+
+
+def _is_read_only(file: Path) -> bool:
+    existing = next((path for path in (file, *file.parents) if path.exists()), file)
+    return not os.access(existing, os.W_OK)
 
 
 def _go_env(go: Path, environ: Mapping[str, str]) -> Mapping[str, str]:
@@ -278,33 +291,60 @@ def _missing_patterns(state: GoState, name: str, value: str, private: Patterns, 
 def apply(change: Change, rollback: Rollback, environ: Mapping[str, str], *, has_warned: bool = False) -> None:
     """Make the edits and save the records, after telling `rollback` how to undo that. Raises UserError.
 
-    The request for a restart comes first, unless the caller `has_warned` the user.
+    The request for a restart comes first, unless the caller `has_warned` the user. If Go's env file is read-only,
+    the edits are printed instead.
     """
     state, data = change.state, change.state.data
     if change.is_empty and change.added == state.added:
         return
     if not has_warned and (request := change.restart_request()) is not None:
         warn(str(request))
+    if change.is_left_to_user:
+        _ask_for_edits(change)
+        change = replace(change, edits=(), added=_both_added(change))
     try:
         _set_aside_if_damaged(data)
         rollback.keep_go_file(state.env_file, records=[data / setup_record.FILE_NAME, data / ADDED_FILE])
         # The records must cover every edit that has been made, even if this process is killed.
         if change.record is not None and change.record != state.record:
             setup_record.write_setup_record(data, change.record)
-        both = {name: list(dict.fromkeys([*state.added[name], *change.added[name]])) for name in GO_NAMES}
+        both = _both_added(change)
         if both != state.added:
             write_private_json(data / ADDED_FILE, both)
-        go = _working_go(state.go, environ)
-        for edit in change.edits:
-            run_go(go, edit.arguments, environ)
-            if edit.stage is Stage.PROXY and edit.value:
-                _check_goproxy(go, edit.value, environ)
+        _make_edits(change, environ)
         if both != change.added:
             write_private_json(data / ADDED_FILE, change.added)
         if change.record is None and state.record is not None:
             setup_record.delete_setup_record(data)
     except OSError as error:
         raise UserError(f"cannot change {error.filename or data}: {describe_error(error)}") from error
+
+
+def _make_edits(change: Change, environ: Mapping[str, str]) -> None:
+    go = _working_go(change.state.go, environ)
+    for edit in change.edits:
+        run_go(go, edit.arguments, environ)
+        if edit.stage is Stage.PROXY and edit.value:
+            _check_goproxy(go, edit.value, environ)
+
+
+def _both_added(change: Change) -> dict[str, list[str]]:
+    return {name: list(dict.fromkeys([*change.state.added[name], *change.added[name]])) for name in GO_NAMES}
+
+
+def _ask_for_edits(change: Change) -> None:
+    """Print the edits for a read-only file. Raises UserError if `go` would stop working without them."""
+    echo(f"{printable(str(change.state.env_file))} is read-only. Make these changes in the tool that manages it:")
+    for edit in change.edits:
+        if edit.value is None:
+            echo_command(f"  Remove {edit.name}.")
+            continue
+        shown = redact_goproxy(edit.value) if edit.stage is Stage.PROXY else edit.value
+        echo_command(f"  {edit.name}={shown}")
+        if shown != edit.value:
+            echo("  Replace … with the credentials in your present GOPROXY.")
+    if change.state.is_strict and change.proxy_edit:
+        raise UserError("the node is still the only proxy", hint="make those changes, then run this command again")
 
 
 def _set_aside_if_damaged(data: Path) -> None:

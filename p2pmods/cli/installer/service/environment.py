@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.problems import Problem
 from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.ci import CI_VARIABLE
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -72,6 +73,8 @@ def _overlay(below: Mapping[str, str], above: Mapping[str, str]) -> dict[str, st
 def with_saved(environ: Mapping[str, str], saved: Mapping[str, str]) -> dict[str, str]:
     """Return `environ` with the `saved` variables. Its PATH comes after the saved one, whose programs may be gone."""
     merged = _overlay(environ, saved)
+    if CI_VARIABLE not in saved:  # Some terminals set it, and the service outlives them.
+        merged.pop(CI_VARIABLE, None)
     if "PATH" in environ and "PATH" in saved:
         entries = [*saved["PATH"].split(os.pathsep), *environ["PATH"].split(os.pathsep)]
         merged["PATH"] = os.pathsep.join(dict.fromkeys(entries))

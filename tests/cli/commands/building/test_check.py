@@ -17,7 +17,9 @@ from p2pmods.cli.commands.building import check as check_command
 from p2pmods.go.gocmd.project import find_go_files
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.testing.sumdb import ForkableLog
+from tests.builds.projects.samples import write_files
 from tests.cli.module_files import ModuleFiles, contents
+from tests.cli.runner import p2pmods_in_process
 from tests.scripts import script
 
 if TYPE_CHECKING:
@@ -335,3 +337,15 @@ def test_a_project_that_needs_a_denied_version_is_not_ready(
     assert (report["builds"], report["nowhere"]) == (False, [f"{A}.zip"])
     assert check_command.check(project.root, None, as_json=False) == 1
     assert re.search(f"1 denied version.*\n  {A} +too old", capsys.readouterr().out)
+
+
+@pytest.mark.parametrize("uses", ["", "use ()\n", "use ./other\n"])
+def test_workspace_that_go_refuses_is_not_ready(project: Project, go_command: Path, uses: str) -> None:
+    write_files(project.root, {"go.work": f"go 1.21\n{uses}", "other/go.mod": "module other\ngo 1.21\n"})
+    build = subprocess.run([go_command, "build", "./..."], cwd=project.root, check=False, capture_output=True)
+    assert p2pmods_in_process("check", project.root).status == build.returncode == 1
+
+
+def test_workspace_without_any_module_is_not_ready(tmp_path: Path) -> None:
+    done = p2pmods_in_process("check", write_files(tmp_path / "empty", {"go.work": "go 1.21\n"}))
+    assert (done.status, "uses no module" in done.err) == (1, True)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from p2pmods.base.system.ci import is_ci_job
+from p2pmods.cli.installer.go import editor
 from p2pmods.cli.installer.go.editor import read_env_file
 from p2pmods.cli.terminal import output
 from tests.cli.commands.machines import create_team, succeeds
@@ -69,3 +71,34 @@ async def test_each_question_fits_a_third_of_the_screen(machine, monkeypatch, pr
     created = await set_up("ann", count, "team", "create", "office", "--private", private)
     assert "Next, " in await set_up("bob", count, "join", created.splitlines()[-1])
     assert "Next, " in await set_up("cy", 1, "on")
+
+
+async def test_read_only_go_settings_leave_one_line_to_add(machine, monkeypatch):
+    ann = machine()
+    before = ann.goenv.read_text()
+    monkeypatch.setattr(editor, "_is_read_only", lambda _file: True)  # Root may write to any file.
+    first = await ann.set_up("on")
+    [line] = [line.strip() for line in first.splitlines() if line.startswith("  GOPROXY=")]
+    assert (ann.goenv.read_text(), "is ready" in first, ann.node() is not None) == (before, False, True)
+    assert line in await succeeds(ann, "on")
+    ann.goenv.write_text(f"{line}\n")
+    assert "uses the node" in await succeeds(ann, "on")
+    assert await ann.repairs() == []
+    assert f"  {before.splitlines()[1]}\n" in await succeeds(ann, "off")
+
+
+async def test_only_the_node_of_a_job_obeys_ci(machine):
+    ann = machine()
+    ann.env |= {"CI": "1", "P2PMODS_REPLICATE": "auto"}
+    await succeeds(ann, "start")
+    assert ann.node().get("projects")["replication"] is None
+    await ann.set_up("on")
+    assert ann.node().get("projects")["replication"]["mode"] == "own"
+    await succeeds(ann, "stop")
+    await succeeds(ann, "start")
+    assert ann.node().get("projects")["replication"]["mode"] == "own"
+
+
+def test_ci_can_be_turned_off():
+    values = "", "0", "false", "False ", "no", "1", "true", "woodpecker"
+    assert [value for value in values if is_ci_job({"CI": value})] == ["1", "true", "woodpecker"]
