@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.builds.projects import registry
+from p2pmods.builds.projects import projects_file
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node.api.dashboard import STATIC_FILES, DashboardKeys
@@ -265,6 +265,6 @@ async def test_only_the_newest_projects_are_remembered(world: World, tmp_path: P
 @pytest.mark.parametrize("content", [b"", b"{}", b"[{}]", b'[{"directory": 1, "at": 0, "needs": [["x"]]}]'])
 async def test_damaged_project_list_is_reset(world: World, tmp_path: Path, content: bytes) -> None:
     (tmp_path / "node").mkdir()
-    (tmp_path / "node" / registry.FILE_NAME).write_bytes(content)
+    (tmp_path / "node" / projects_file.FILE_NAME).write_bytes(content)
     async with world.node() as node:
         assert (await node.control("GET", "projects"))["projects"] == []
