@@ -16,7 +16,7 @@ from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.settings_and_store import load_settings
 from p2pmods.cli.doctor.finding import go_set_command
 from p2pmods.cli.installer.apply import apply
-from p2pmods.cli.installer.go.editor import Stage, read_state
+from p2pmods.cli.installer.go.editor import Change, Stage, read_state
 from p2pmods.cli.installer.go.goprivate import (
     describe_private_edits,
     is_strict,
@@ -93,8 +93,7 @@ def _use_node(flags: Mapping[str, object], goal: Goal) -> None:
     assert change.record is not None
     outcome = apply(Difference(machine, goal, change))
     print_messages(outcome.messages)
-    if change.is_left_to_user:
-        raise UserError("cannot change Go's settings", hint="make the changes above")
+    _require_edited(change)
     new = redacted_value(change.record.written, config)
     if change.proxy_edit:
         echo("The `go` command now uses p2pmods.")
@@ -107,6 +106,11 @@ def _use_node(flags: Mapping[str, object], goal: Goal) -> None:
     echo()
     print_messages([*sharing_lines(config), *node_lines(config, change.record), *describe_private_edits(change)])
     print_messages(setup_warnings(outcome.done))
+
+
+def _require_edited(change: Change) -> None:
+    if change.is_left_to_user:
+        raise UserError("cannot change Go's settings", hint="make the changes above")
 
 
 def _print_commands(rows: list[tuple[str, str]]) -> None:
@@ -197,6 +201,7 @@ def undo(flags: Mapping[str, object], goal: Goal = Goal.UNDONE) -> None:
         echo(f"Restoring GOPROXY with `{redacted_command(edit, config)}`.")
     outcome = apply(Difference(machine, goal, change))
     print_messages(outcome.messages)
+    _require_edited(change)
     print_rows([("GOPROXY", redacted_value(read_state(config.data, os.environ).goproxy, config))])
     print_messages(describe_private_edits(change))
     if machine.go.damage is not None:

@@ -85,6 +85,8 @@ async def test_read_only_go_settings_leave_one_line_to_add(machine, monkeypatch)
     assert "uses the node" in await succeeds(ann, "on")
     assert await ann.repairs() == []
     assert f"  {before.splitlines()[1]}\n" in await succeeds(ann, "off")
+    removal = await ann.run("uninstall", "--yes")
+    assert (removal.status, "make the changes above" in removal.err, ann.data.exists()) == (1, True, False)
 
 
 async def test_only_the_node_of_a_job_obeys_ci(machine):
