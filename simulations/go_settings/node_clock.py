@@ -1,0 +1,42 @@
+"""Lets a node do its background work without waiting for its timers. See also `site/sitecustomize.py`."""
+
+from __future__ import annotations
+
+import os
+import signal
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import trio
+import trio.testing
+
+SITE: Final = Path(__file__).with_name("site")  # for the node's PYTHONPATH
+_POLL_INTERVAL: Final = 0.002
+
+
+async def advance(pid: int, seconds: int) -> None:
+    """Advance the node's clock. It jumps only while the node and this process's servers have nothing to do."""
+    for _ in range(seconds):
+        await _wait_idle(pid)
+        os.kill(pid, signal.SIGUSR1)
+    await _wait_idle(pid)
+
+
+async def _wait_idle(pid: int) -> None:
+    while True:
+        before = _idle_state(pid)
+        await trio.testing.wait_all_tasks_blocked(_POLL_INTERVAL if before else 10 * _POLL_INTERVAL)
+        if before and before == _idle_state(pid):
+            return
+
+
+def _idle_state(pid: int) -> list[str] | None:
+    """Return the threads' status, which counts their context switches, if all sleep and none has a child process."""
+    threads = list(Path(f"/proc/{pid}/task").iterdir())
+    with suppress(FileNotFoundError, ProcessLookupError):  # A thread has just ended.
+        states = [(thread / "status").read_text() for thread in threads]
+        has_children = any((thread / "children").read_text() for thread in threads)
+        if not has_children and all("(sleeping)" in state for state in states):
+            return states
+    return None

@@ -1,0 +1,75 @@
+"""The servers on loopback, which record the private module paths that they receive."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.go.gomod.h1 import hash_go_mod
+from p2pmods.go.gomod.zipcheck import check_module_zip
+from p2pmods.testing.modzips import make_module_zip
+from p2pmods.testing.sumdb import ForkableLog
+from p2pmods.testing.upstream import FakeUpstream
+from simulations import upstream_faults
+from simulations.go_settings.histories import PRIVATE_HOST
+from simulations.virtual.git_repos import GitHost
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from p2pmods.go.gomod.module import ModuleVersion
+
+_PRIVATE_PATH: Final = re.compile(rf"{re.escape(PRIVATE_HOST)}/lib[0-9]+")
+
+
+class Servers:
+    """Module proxies, a checksum database and a Git host. The caller runs the servers in `http`.
+
+    PUBLIC has the public modules, COMPANY and the directory FILES the private ones, and MIRROR and Git have both.
+    BROKEN always fails. INTERNET is the HTTP proxy for all other hosts, and forwards nothing.
+    """
+
+    def __init__(self, root: Path) -> None:
+        self.sumdb = ForkableLog("sum.test.example")
+        self.http = {name: FakeUpstream() for name in ("PUBLIC", "COMPANY", "MIRROR", "BROKEN", "INTERNET")}
+        self.http["SUMDB"] = FakeUpstream(sumdb=self.sumdb.respond)
+        self.http["BROKEN"].fault("", upstream_faults.status(500))
+        self.git = GitHost(root / "git")
+        self.git_trace = root / "git-trace"
+        self.git_trace.touch()
+        self.sums: dict[ModuleVersion, str] = {}
+        self._files = root / "files"
+
+    @property
+    def urls(self) -> dict[str, str]:
+        return {name: server.url for name, server in self.http.items()} | {"FILES": self._files.as_uri()}
+
+    def publish(self, module: ModuleVersion) -> None:
+        """Put a module on the servers that should have it, and its go.sum lines into `sums`."""
+        if module in self.sums:
+            return
+        files = {"go.mod": f"module {module.path}\n\ngo 1.21\n", "lib.go": "package lib\n"}
+        mod = files["go.mod"].encode()
+        data = make_module_zip(module, {name: text.encode() for name, text in files.items()})
+        h1 = check_module_zip(module, len(data), lambda offset, length: data[offset : offset + length]).h1
+        version = f"{module.path} {module.version}"
+        self.sums[module] = f"{version} {h1}\n{version}/go.mod {hash_go_mod(mod)}\n"
+        self.git.commit(module.path, files, module.version)
+        self.http["MIRROR"].add(module, data, mod=mod)
+        if not module.path.startswith(PRIVATE_HOST):
+            self.http["PUBLIC"].add(module, data, mod=mod)
+            self.sumdb.add(module, h1, hash_go_mod(mod))
+            return
+        self.http["COMPANY"].add(module, data, mod=mod)
+        (self._files / module.path / "@v").mkdir(parents=True)
+        for path, content in self.http["COMPANY"].files.items():
+            (self._files / path.lstrip("/")).write_bytes(content)
+
+    def take_private_paths(self) -> dict[tuple[str, str], str]:
+        """Return a request for each server and private path that it has received since the last call."""
+        requests = [("GIT", path) for path in re.findall(r"start \S*upload-pack (.*)", self.git_trace.read_text())]
+        self.git_trace.write_text("")
+        for name, server in self.http.items():
+            requests += [(name, request.path) for request in server.log]
+            server.log.clear()
+        return {(name, path): request for name, request in requests for path in _PRIVATE_PATH.findall(request)}
