@@ -13,6 +13,7 @@ from p2pmods.config.pattern_normalization import (
     without_via_node,
 )
 from p2pmods.config.team_patterns import overbroad_pattern_error
+from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gomod.patterns import Patterns, can_match
 
 if TYPE_CHECKING:
@@ -80,7 +81,7 @@ def _narrowed(patterns: Patterns) -> Patterns:
 
 def sumdb_mark(settings: Mapping[str, str]) -> tuple[PrivateLists, ...]:
     """Return the mark for GOSUMDB=off if Go's `settings` have that value, and otherwise nothing."""
-    return (SUMDB_OFF_MARK,) if settings.get("GOSUMDB", "").strip() == "off" else ()
+    return (SUMDB_OFF_MARK,) if DownloadSettings.of(settings).is_sumdb_off else ()
 
 
 def has_sumdb_mark(private: Iterable[PrivateLists]) -> bool:
@@ -103,8 +104,8 @@ def shell_lists(environ: Mapping[str, str], saved: Mapping[str, str]) -> Private
 
 def lists_from_go_env(values: Mapping[str, str]) -> PrivateLists:
     """Build the lists from GOPRIVATE, GONOPROXY and GONOSUMDB. The last two default to GOPRIVATE."""
-    private = values.get("GOPRIVATE", "")
-    no_proxy, no_sumdb = values.get("GONOPROXY") or private, values.get("GONOSUMDB") or private
+    settings = DownloadSettings.of(values)
+    private, no_proxy, no_sumdb = settings.private.text, settings.no_proxy.text, settings.no_sumdb.text
     no_proxy = (without_via_node(no_proxy, private) or private) if is_via_node(no_proxy) else no_proxy
     combined = ",".join(dict.fromkeys(filter(None, (private, no_proxy, no_sumdb))))
     private_list, no_proxy_list, no_sumdb_list = map(parse_go_patterns, (combined, no_proxy, no_sumdb))

@@ -9,13 +9,13 @@ from urllib.parse import SplitResult, urlsplit
 
 from p2pmods.config.setup_record import TOKEN_PATTERN
 from p2pmods.config.values import Address, is_loopback_host
+from p2pmods.go.gomod.goproxy import split_goproxy
 
 if TYPE_CHECKING:
     from p2pmods.go.gomod.goproxy import ProxyStep
 
 # Ends the node's URL if a pipe follows it in GOPROXY. It says that an error status would not stop the client.
 FALLBACK_MARK: Final = "/with-fallback"
-_ENTRY: Final = re.compile(r"([,|]?)([^,|]+)")  # an entry of GOPROXY, after its separator
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,16 +54,18 @@ def with_upstream(goproxy: str, addresses: SelfAddresses, upstream: str) -> str:
     A strict setup replaces the user's proxies with that URL, so it stands for them in `$(go env GOPROXY),other`.
     Repeated entries are dropped, because an interrupted setup may have added the others to `upstream` already.
     """
-
-    def expand(entry: re.Match[str]) -> str:
-        return entry[1] + upstream if addresses.is_strict_url(entry[2].strip()) else entry[0]
-
-    expanded = _ENTRY.sub(expand, goproxy)
+    expanded = "".join(
+        (upstream if addresses.is_strict_url(entry.strip()) else entry) + separator
+        for entry, separator in split_goproxy(goproxy)
+    )
     if not upstream or expanded == goproxy:
         return goproxy
     entries: dict[str, str] = {}
-    for separator, entry in _ENTRY.findall(expanded):
-        entries.setdefault(entry.strip(), separator + entry)
+    preceding = ""
+    for entry, separator in split_goproxy(expanded):
+        if entry:
+            entries.setdefault(entry.strip(), preceding + entry)
+            preceding = separator
     return "".join(entries.values())
 
 

@@ -61,7 +61,7 @@ class GonoproxyGuard:
         # A strict URL may also be this node's next address, or that of another node, which then owns GONOPROXY.
         if not is_via_node(saved.get("GONOPROXY", "")) or _STRICT_URL.fullmatch(goproxy):
             return False
-        go = go_report(self._data, goproxy, self._url)
+        go = go_report(self._data, saved, self._url)
         return go["set_up"] and not go["strict"]
 
     async def _withdraw(self, file: Path) -> None:

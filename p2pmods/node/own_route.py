@@ -25,8 +25,9 @@ def own_route(context: NodeContext, swarms: Swarms, name: str) -> RouteStatus:
     rules = Rules(teams=[Rules(policy.deny, policy.allow) for policy in policies])
     private = join_patterns(NO_PATTERNS if team is None else team.all_patterns, *(item.private for item in policies))
     paths = str(via_git(private, settings))
+    go = go_report(context.config.data, settings.current()[0], context.url)
     return RouteStatus(
-        uses_node=go_report(context.config.data, settings.get("GOPROXY"), context.url)["uses_node"],
+        uses_node=go["uses_node"] and not go.get("after_proxy"),  # An earlier proxy bypasses the rules.
         via_git=paths if len(paths) <= MAX_ROUTE_PATTERNS else "*",
         bypasses_rules=rules.may_deny_under(direct_patterns(settings)),
     )

@@ -192,8 +192,9 @@ class GoReport(TypedDict):
     """Whether the `go` command uses the node without `p2pmods run`."""
 
     set_up: bool  # whether `p2pmods setup` has been run and not undone
-    uses_node: bool  # whether the node is the first entry of GOPROXY
-    strict: bool  # whether it is the only entry
+    uses_node: bool  # whether GOPROXY leads to the node
+    after_proxy: NotRequired[bool]  # present if `go` tries another proxy before the node
+    strict: bool  # whether the node is the only entry
     exposes_private: NotRequired[bool]  # whether GONOPROXY routes private paths to the node, but GOPROXY does not
     via_git: NotRequired[str]  # the teams' private paths that `go` downloads from Git by itself, as patterns
     off: NotRequired[bool]  # present after `p2pmods off`, until `p2pmods on`

@@ -17,16 +17,17 @@ from p2pmods.base.system.ci import is_ci_job
 from p2pmods.config.self_address import SelfAddresses
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.values import Address
-from p2pmods.go.gocmd.build_mode import WRAPPER_PROXY, local_proxies
+from p2pmods.go.gocmd.build_mode import WRAPPER_PROXY
+from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.paths import is_toolchain
-from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from p2pmods.config import Config
     from p2pmods.go.gocmd.build_mode import BuildMode
+    from p2pmods.go.gomod.patterns import Patterns
     from p2pmods.protocol.replication.needs import Need
     from p2pmods.store.module_cache import ModuleCache
 
@@ -35,20 +36,19 @@ _NO_ADDRESSES: Final = SelfAddresses(Address("", 0))
 
 @dataclass(frozen=True, slots=True)
 class GoRoute:
-    """Where one kind of build gets its modules. `no_proxy` is its effective GONOPROXY."""
+    """Where one kind of build gets its modules offline. `no_proxy` is its effective GONOPROXY."""
 
     cache: ModuleCache
     no_proxy: Patterns
     uses_node: bool
 
     @classmethod
-    def of(cls, values: Mapping[str, str], *, uses_node: bool) -> GoRoute:
-        """Return the route for the `values` of `go env`."""
+    def of(cls, settings: DownloadSettings, *, uses_node: bool) -> GoRoute:
+        """Return the route of a command that has `settings`."""
         # This imports trio, which the help of a command must not wait for.
         from p2pmods.store.module_cache import ModuleCache
 
-        no_proxy = Patterns(values.get("GONOPROXY") or values.get("GOPRIVATE", ""))
-        return cls(ModuleCache(Path(values["GOMODCACHE"])), no_proxy, uses_node)
+        return cls(ModuleCache(Path(settings.module_cache)), settings.no_proxy, uses_node)
 
     def is_direct(self, path: str) -> bool:
         return not self.uses_node or self.no_proxy.matches(path)
@@ -83,27 +83,27 @@ class GoRoutes:
 
     def of(self, mode: BuildMode) -> GoRoute:
         """Return the route that a build in `mode` would take now. Blocks."""
-        variables = {**mode.route_variables, "GOPROXY": ""}
+        variables = {**mode.route_variables, "GOPROXY": mode.proxies}
         # A mode without a module cache was not recorded from a command, so nothing is known about its environment.
         is_recorded = bool(mode.module_cache)
         values = GoSettings({**self.environ, **variables} if is_recorded else self.environ).emulate_go_env()
-        proxies = mode.proxies or local_proxies(values.get("GOPROXY", ""))
-        uses_node = not is_recorded or not self.is_workstation or any(map(self._is_node, proxies.split("|")))
-        return GoRoute.of(values, uses_node=uses_node)
+        settings = DownloadSettings.of(values, self._is_node)
+        is_assumed = not is_recorded or not self.is_workstation or WRAPPER_PROXY in mode.proxies
+        return GoRoute.of(settings, uses_node=is_assumed or settings.reaches_node_offline)
 
     def repeated(self, mode: BuildMode) -> BuildMode:
         """Return an earlier build's mode, with the usual cache if its own was temporary. Blocks."""
         if not mode.module_cache or not _is_discarded(Path(mode.module_cache)):
             return mode
-        values = GoSettings({**self.environ, "GOENV": mode.goenv}).emulate_go_env()
-        return replace(mode, module_cache=values["GOMODCACHE"])
+        usual = GoSettings({**self.environ, "GOENV": mode.goenv}).downloads()
+        return replace(mode, module_cache=usual.module_cache)
 
     def missing(self, mode: BuildMode, needs: Iterable[Need]) -> set[Need]:
         """Return the direct files that Go's cache lacks for a build in `mode`. Blocks."""
         return set(filter(self.of(self.repeated(mode)).lacks, needs))
 
     def _is_node(self, url: str) -> bool:
-        if url == WRAPPER_PROXY or self.addresses.matches(url):
+        if self.addresses.matches(url):
             return True
         with suppress(UserError):  # `doctor` reports a damaged record.
             record = read_setup_record(self.data)

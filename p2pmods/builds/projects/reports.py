@@ -76,7 +76,7 @@ class ProjectReports:
     def report(self, proxies: str = "") -> ProjectsReport:
         """Return `projects --json`, newest first. A deleted project is listed only if it was added by hand.
 
-        `proxies` are the `local_proxies` of the GOPROXY in the user's shell, which applies to every project.
+        `proxies` are the `recorded_proxies` of the GOPROXY in the user's shell, which applies to every project.
         """
         reports = [report for report in self._reports(proxies) if report["added"] or report["exists"]]
         resting = self.resting()

@@ -115,7 +115,7 @@ class CacheObserver:
 
     def _include_command(self, caches: dict[Path, CacheNeeds], command: GoCommand, history: CacheHistory) -> None:
         """Add the cache and the tools of a command that has used Git, and that may have had no project."""
-        route = GoRoute.of(GoSettings(command.environment).emulate_go_env(), uses_node=True)
+        route = GoRoute.of(GoSettings(command.environment).downloads(), uses_node=True)
         if not route.cache.directory.is_absolute():
             return
         wanted = caches.setdefault(route.cache.directory, CacheNeeds(route.cache))

@@ -17,6 +17,7 @@ from p2pmods.base.errors import UserError
 from p2pmods.base.system.file_watch import change_stamp
 from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
 from p2pmods.builds.projects.required_files import installed_go, toolchain_zip
+from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gocmd.run_go import find_go
 from p2pmods.go.gocmd.settings import GoSettings, env_file
 from p2pmods.go.gocmd.toolchain_selection import can_switch, toolchain_name, version_key
@@ -96,7 +97,7 @@ class ToolchainNeeds:
     def _find_settings(self, modes: Sequence[BuildMode]) -> set[str]:
         """Return the values of GOTOOLCHAIN to prepare for. `modes` are the user's builds, newest first."""
         values = self._settings.current()[0]
-        if values.get("GOSUMDB") == "off":  # `go` then accepts no downloaded toolchain.
+        if DownloadSettings.of(values).is_sumdb_off:  # `go` then accepts no downloaded toolchain.
             return set()
         if values.saved.get("GOTOOLCHAIN") and (file := env_file(self._environ)) is not None:
             with suppress(OSError):  # Builds from before `go env -w` say nothing about the next one.

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import math
 import os
-import re
 import time
 from contextlib import closing, suppress
 from functools import partial
@@ -46,6 +45,7 @@ from p2pmods.builds.sessions.client_process import is_alive
 from p2pmods.builds.sessions.session import TOKEN_PREFIX
 from p2pmods.config.private_lists import lists_from_go_env
 from p2pmods.go.gocmd.arguments import GoCommand
+from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gocmd.settings import GoSettings, env_file
 
 if TYPE_CHECKING:
@@ -129,7 +129,7 @@ class BuildWatcher:
         """Return the directories that `go` uses with its saved settings. Blocks."""
         settings = GoSettings(self._environ)
         temporary = temporary_directory({}, {}), temporary_directory(settings.current()[0], self._environ)
-        return _Directories(temporary, Path(settings.emulate_go_env()["GOMODCACHE"], "cache", "vcs"))
+        return _Directories(temporary, Path(settings.downloads().module_cache, "cache", "vcs"))
 
     async def _watch_starts(self, tasks: Tasks, limits: ProjectLimits) -> None:
         """Record the project of each build that has its own temporary directory. It does nothing without inotify."""
@@ -223,27 +223,27 @@ class BuildWatcher:
     def _start(self, build: RunningBuild, period: Period | None, tasks: Tasks) -> None:
         """Start the tasks for a new build. `period` is its entry for the history, unless packages are not shared."""
         finished = trio.Event()
-        urls = self._node_urls(build)
+        uses_node = build.is_local and self._settings(build).uses_node
         if self._project_limits is not None and build.command.tools:  # Its use of a clone may go unnoticed.
             tasks.start_soon(self._follow_download, build, self._project_limits)
         elif self._project_limits is not None and self._adds_project(build):
             tasks.start_soon(self._go_sessions.record_build, build.command, build.program)
         if period is not None:
             self._cache.history.add(period)
-        if period is not None or urls:
+        if period is not None or uses_node:
             self._tracked.add(finished)
             tasks.start_soon(self._track, build, period, finished)
-        if period is not None and urls:
+        if period is not None and uses_node:
             tasks.start_soon(_log_failures, self._follow, build, finished)
 
-    def _node_urls(self, build: RunningBuild) -> list[str]:
-        proxies = re.split("[,|]", build.command.settings.get("GOPROXY", ""))
-        return list(filter(self._addresses.matches, proxies)) if build.is_local else []
+    def _settings(self, build: RunningBuild) -> DownloadSettings:
+        return DownloadSettings.of(build.command.settings, self._addresses.matches)
 
     def _adds_project(self, build: RunningBuild) -> bool:
-        urls = self._node_urls(build)
+        settings = self._settings(build)
         # `p2pmods run` has recorded its project already, and has changed the command's private patterns.
-        return bool(urls) and not any(f"/{TOKEN_PREFIX}" in url for url in urls)
+        is_wrapped = any(f"/{TOKEN_PREFIX}" in step.redacted for step in settings.node_entries)
+        return build.is_local and settings.uses_node and not is_wrapped
 
     async def _track(self, build: RunningBuild, period: Period | None, finished: trio.Event) -> None:
         """Extend the build's period, if it has one, while it compiles. Then set `finished`."""

@@ -54,8 +54,7 @@ class ProxySession:
         """
         if not self.patterns:
             return {}
-        go = GoSettings(environ)
-        no_sumdb = go.get("GONOSUMDB") or go.get("GOPRIVATE")
+        no_sumdb = GoSettings(environ).downloads().no_sumdb.text
         return {"GONOPROXY": "none", "GONOSUMDB": ",".join(filter(None, (no_sumdb, self.patterns)))}
 
     def fetch(self, files: Sequence[FileKey]) -> Iterator[tuple[FileKey, str | None]]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -34,8 +33,8 @@ _CHECK: Final = "git"
 def check_git_hosts(config: Config, report: StatusReport) -> list[Finding]:
     """Return a row for each host from which the project in the current directory gets modules without a proxy."""
     settings = GoSettings(os.environ)
-    first_proxy = re.split("[,|]", settings.get("GOPROXY"))[0].strip()
-    direct = Patterns("*") if first_proxy == "direct" else direct_patterns(settings)
+    is_all_direct = [step.kind for step in settings.downloads().proxies] == ["direct"]
+    direct = Patterns("*") if is_all_direct else direct_patterns(settings)
     shared = shared_patterns(report)
     via_node = shared if is_via_node(settings.get("GONOPROXY")) and report["go"]["uses_node"] else NO_PATTERNS
     if not direct and not via_node:

@@ -47,7 +47,7 @@ class GoModuleCache:
 
     def __init__(self, environ: Mapping[str, str]) -> None:
         self._environ = environ
-        self.directory = Path(GoSettings(environ).emulate_go_env()["GOMODCACHE"])
+        self.directory = Path(GoSettings(environ).downloads().module_cache)
         self.download = self.directory / "cache" / "download"
 
     def candidates(self, project: Project | None) -> list[ModuleVersion]:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from p2pmods.builds.projects.direct_files import GoRoute, GoRoutes
-from p2pmods.go.gocmd.build_mode import WRAPPER_PROXY, BuildMode, local_proxies
+from p2pmods.go.gocmd.build_mode import WRAPPER_PROXY, BuildMode, recorded_proxies
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.node.control.verdict import is_server
 
@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 
 
 def shell_proxies() -> str:
-    """Return the `local_proxies` of this shell's GOPROXY variable."""
-    return local_proxies(os.environ.get("GOPROXY", ""))
+    """Return the `recorded_proxies` of this shell's GOPROXY variable."""
+    return recorded_proxies(os.environ)
 
 
 def shell_mode() -> BuildMode:
@@ -28,7 +28,7 @@ def shell_mode() -> BuildMode:
         gonoproxy=os.environ.get("GONOPROXY", ""),
         goenv=os.environ.get("GOENV", ""),
         proxies=shell_proxies(),
-        module_cache=GoSettings(os.environ).emulate_go_env()["GOMODCACHE"],
+        module_cache=GoSettings(os.environ).downloads().module_cache,
     )
 
 

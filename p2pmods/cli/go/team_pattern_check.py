@@ -27,12 +27,10 @@ def reject_public_patterns(data: Path, patterns: Patterns, environ: Mapping[str,
 
     Members of a team with that pattern would get the module without verification against the checksum database.
     """
-    go = GoSettings(environ)
-    private = Patterns(go.get("GONOSUMDB") or go.get("GOPRIVATE"))
-    cache = go.emulate_go_env()["GOMODCACHE"]
-    for root in (data / "modules", Path(cache or "/nowhere", "cache", "download")):
+    go = GoSettings(environ).downloads()
+    for root in (data / "modules", Path(go.module_cache or "/nowhere", "cache", "download")):
         for path in _recorded_paths(root / "sumdb" / PUBLIC_NAME / "lookup"):
-            if patterns.matches(path) and not private.matches(path):
+            if patterns.matches(path) and not go.no_sumdb.matches(path):
                 pattern = next(part for part in str(patterns).split(",") if Patterns(part).matches(path))
                 raise UserError(
                     f"cannot use the pattern {pattern}: it matches the public module {path}, which would no longer "

@@ -122,7 +122,7 @@ def _is_set_up_on_default_port(data: Path) -> bool:
         off = read_off_record(data)
         if record := read_setup_record(data) or (off.setup if off else None):
             return record.node == url
-    return settings_for(data) is not None or go_report(data, GoSettings(os.environ).get("GOPROXY"), url)["uses_node"]
+    return settings_for(data) is not None or go_report(data, GoSettings(os.environ).current()[0], url)["uses_node"]
 
 
 def _candidate_ports(data: Path) -> Iterator[int]:

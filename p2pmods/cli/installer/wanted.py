@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from contextlib import suppress
 from dataclasses import replace
 from enum import Enum, auto
@@ -27,7 +26,7 @@ from p2pmods.config.team_patterns import (
     split_patterns,
     subtract_patterns,
 )
-from p2pmods.go.gomod.goproxy import parse_goproxy, redact_goproxy
+from p2pmods.go.gomod.goproxy import parse_goproxy, redact_goproxy, split_goproxy
 from p2pmods.go.gomod.patterns import Patterns, can_match
 
 if TYPE_CHECKING:
@@ -117,7 +116,7 @@ def _is_listed_by_hand(machine: Machine, state: GoState) -> bool:
     """Return whether the user has written a GOPROXY that needs no repair."""
     if state.record is None:
         return True
-    first = re.split("[,|]", state.file.get("GOPROXY", ""))[0]
+    first, _ = split_goproxy(state.file.get("GOPROXY", ""))[0]
     addresses = SelfAddresses(machine.config.listen)
     # A change of mode that was killed leaves the strict URL beside a record that is no longer strict.
     is_strict = state.record.strict or addresses.is_strict_url(first)
@@ -126,8 +125,10 @@ def _is_listed_by_hand(machine: Machine, state: GoState) -> bool:
 
 def _is_ours(state: GoState) -> bool:
     """Return whether GOPROXY has the recorded setup in any mode. A killed change of mode leaves the earlier one."""
-    first, _, rest = state.file.get("GOPROXY", "").partition("|")
-    if state.record is None or "," in first:
+    goproxy = state.file.get("GOPROXY", "")
+    first, separator = split_goproxy(goproxy)[0]
+    rest = goproxy.removeprefix(first + separator)
+    if state.record is None or separator == ",":
         return state.setup is not None
     return f"{first}/".startswith(f"{state.record.node}/") and rest in ("", state.record.upstream)
 
@@ -219,9 +220,9 @@ def _without_node(value: str | None, own_addresses: SelfAddresses, record: Setup
     if not value:
         return value
     value = with_upstream(value, own_addresses, record.upstream if record else "")
-    entries = re.findall("[^,|]*[,|]?", value)
-    kept = [entry for entry in entries if not own_addresses.matches(entry.strip(" \t,|"))]
-    if kept == entries:
+    entries = split_goproxy(value)
+    kept = [entry + separator for entry, separator in entries if not own_addresses.matches(entry.strip())]
+    if len(kept) == len(entries):
         return value
     return "".join(kept).strip(" \t,|") or None
 

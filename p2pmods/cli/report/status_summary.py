@@ -145,6 +145,8 @@ def go_text(go: GoReport) -> str:
     """Describe whether the `go` command uses the node."""
     if not go["uses_node"]:
         return f"uses the node only through `{suggest('run')}`"
+    if go.get("after_proxy"):
+        return "tries another proxy first, then the node"
     return "uses the node as its only proxy" if go["strict"] else "tries the node first, then your previous proxy"
 
 

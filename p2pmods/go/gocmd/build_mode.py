@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.base.errors import UserError
+from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gocmd.project import find_go_files, read_bounded
 from p2pmods.go.gocmd.run_go import find_go, guess_goroot
 from p2pmods.go.gocmd.settings import GoSettings
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
 MAX_VALUE_LENGTH: Final = 64 << 10  # characters
 _MAX_VERSION_FILE_SIZE: Final = 4096  # bytes
 WRAPPER_PROXY: Final = "run"  # stands for the URL that `p2pmods run` gives to its command
-_LOCAL_PROXY: Final = re.compile(r"http://(?:[^/]*@)?((?:127\.[\d.]+|localhost|\[::1\]):\d+)(/run-)?")
+_LOCAL_PROXY: Final = re.compile(r"http://((?:127\.[\d.]+|localhost|\[::1\]):\d+)(/run-)?")
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -50,7 +51,7 @@ class BuildMode:
     goenv: str = ""
     pin_file: str = ""  # see `pin`
     pin_prefix: str = ""
-    proxies: str = field(default="", compare=False)  # the `local_proxies` of the GOPROXY in its environment
+    proxies: str = field(default="", compare=False)  # see `recorded_proxies`
     module_cache: str = field(default="", compare=False)
     at: float = field(default=0.0, compare=False)
 
@@ -65,7 +66,7 @@ class BuildMode:
         modfile = ""
         if files.module_root is not None:
             modfile = os.path.normpath(files.root.absolute()).removeprefix(f"{files.directory}{os.sep}")
-        proxies = local_proxies(environ.get("GOPROXY", ""))
+        proxies = recorded_proxies(environ)
         pin = find_pin(files.directory, environ.get("GOTOOLCHAIN", "")) or ToolchainPin()
         return cls(
             work=work,
@@ -80,7 +81,7 @@ class BuildMode:
             goenv=environ.get("GOENV", ""),
             pin_file=pin.file,
             pin_prefix=pin.prefix,
-            module_cache=GoSettings(environ).emulate_go_env()["GOMODCACHE"],
+            module_cache=GoSettings(environ).downloads().module_cache,
             proxies="" if proxies == WRAPPER_PROXY else proxies,  # The next build may not have the wrapper.
         )
 
@@ -149,18 +150,15 @@ class BuildMode:
         return files.with_flags(directory / self.modfile if self.modfile else None, self.mod)
 
 
-def local_proxies(goproxy: str) -> str:
-    """Reduce a GOPROXY to the proxies on this machine that `go` would reach offline, without their secrets.
+def recorded_proxies(environ: Mapping[str, str]) -> str:
+    """Return what is saved of a GOPROXY variable: the local proxies that `go` tries offline, without their secrets.
 
-    They are separated by `|`. The result is "off" if there are none, and empty if `goproxy` is.
+    They are separated by `|`. The result is "off" if there are none, and empty if the variable is unset.
     """
-    reached = []
-    for entry, separator in re.findall(r"([^,|\s]+)\s*([,|]?)", goproxy):
-        if found := _LOCAL_PROXY.match(entry):
-            reached.append(WRAPPER_PROXY if found[2] else f"http://{found[1]}")
-        if entry in ("off", "direct") or (separator == "," and not entry.startswith("file:")):
-            break  # After a comma, `go` continues only if the response is "not found".
-    return goproxy and ("|".join(reached) or "off")
+    if not environ.get("GOPROXY"):
+        return ""
+    local = (_LOCAL_PROXY.match(step.redacted) for step in DownloadSettings.of(environ).tried_offline)
+    return "|".join(WRAPPER_PROXY if found[2] else f"http://{found[1]}" for found in local if found) or "off"
 
 
 def _started_go(program: Path | None, environ: Mapping[str, str]) -> tuple[LocalGo | None, str]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from functools import lru_cache
+from itertools import pairwise
 from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import MalformedData
@@ -61,6 +62,30 @@ class DownloadSettings:
     def after(self) -> tuple[ProxyStep, ...]:
         """The other entries that `go` tries after the node."""
         return tuple(step for step in self.proxies[len(self.before) :] if step not in self.node_entries)
+
+    @property
+    def has_alternatives(self) -> bool:
+        """Whether GOPROXY lists more than one source of modules."""
+        return sum(step.kind != "off" for step in self.proxies) > 1
+
+    @property
+    def node_entries_with_fallback(self) -> tuple[ProxyStep, ...]:
+        """The node's entries after which `go` tries another source on any error."""
+        followed = (step for step, following in pairwise(self.proxies) if following.kind != "off")
+        return tuple(step for step in followed if step.fall_through_any and step in self.node_entries)
+
+    @property
+    def tried_offline(self) -> tuple[ProxyStep, ...]:
+        """The entries that `go` tries if every server fails. After a comma, it continues only on "not found"."""
+        for index, step in enumerate(self.proxies):
+            if not step.fall_through_any and not step.redacted.startswith("file:"):
+                return self.proxies[: index + 1]
+        return self.proxies
+
+    @property
+    def reaches_node_offline(self) -> bool:
+        """Whether `go` still uses the node while the earlier proxies are unreachable."""
+        return any(step in self.node_entries for step in self.tried_offline)
 
     @property
     def is_sumdb_off(self) -> bool:

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.system.accounts import own_account
 from p2pmods.base.system.file_watch import Reloading, change_stamp
 from p2pmods.base.system.files import NotRegularFile, read_regular
+from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gocmd.run_go import find_go, guess_goroot
 
 if TYPE_CHECKING:
@@ -96,6 +97,10 @@ class GoSettings:
         unset.
         """
         return self.current()[0].get(name, "")
+
+    def downloads(self) -> DownloadSettings:
+        """Return the current settings that decide where `go` gets its modules."""
+        return DownloadSettings.of(self.emulate_go_env())
 
     def emulate_go_env(self) -> dict[str, str]:
         """Approximate the output of `go env` when it cannot run: the settings, plus Go's default directories."""

@@ -42,6 +42,11 @@ class ProxyStep:
         return f"ProxyStep({self.redacted!r}, fall_through_any={self.fall_through_any})"
 
 
+def split_goproxy(text: str) -> list[tuple[str, str]]:
+    """Return each entry as it was written, with the separator after it, for editing a list that may be invalid."""
+    return _ENTRY.findall(text)
+
+
 def parse_goproxy(text: str) -> tuple[ProxyStep, ...]:
     """Return the entries up to and including the first `direct` or `off`.
 
@@ -51,7 +56,7 @@ def parse_goproxy(text: str) -> tuple[ProxyStep, ...]:
     a host is rejected here, whereas the `go` command fails only at the first request.
     """
     steps: list[ProxyStep] = []
-    for entry, separator in _ENTRY.findall(text):
+    for entry, separator in split_goproxy(text):
         url = trim_space(entry)
         if url == "off":
             steps.append(ProxyStep("off"))
@@ -75,7 +80,7 @@ def format_goproxy(steps: Iterable[ProxyStep]) -> str:
 def redact_goproxy(text: str) -> str:
     """Return a GOPROXY list for display: as it was written, but without secrets."""
     entries = []
-    for entry, separator in _ENTRY.findall(text):
+    for entry, separator in split_goproxy(text):
         url = _with_scheme(trim_space(entry))
         if not _is_unambiguous(url):
             return redact_invalid_url(text)

@@ -190,6 +190,9 @@ def _goproxy(report: StatusReport) -> Iterator[Finding]:
         text = "if the cooldown hides all versions of a module, `go` falls back to a proxy without a cooldown"
         has_happened = any(entry.get("policy") == "cooldown" for entry in recent_failures(report))
         yield replace(fixable("GOPROXY", text, suggest("setup --strict")), is_latent=not has_happened)
+    if go.get("after_proxy"):
+        text = "GOPROXY lists another proxy first, so the modules that it serves bypass the node"
+        yield notice("GOPROXY", text, "move the node to the start of GOPROXY")
 
 
 def _refused_in_use(report: StatusReport) -> Iterator[Finding]:

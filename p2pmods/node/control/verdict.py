@@ -6,7 +6,6 @@ override Go's settings and the node may be stopped or older. It therefore import
 
 from __future__ import annotations
 
-import re
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
@@ -25,10 +24,12 @@ from p2pmods.config.team_patterns import (
     subtract_patterns,
 )
 from p2pmods.config.values import Address
+from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gomod.patterns import Patterns, can_match
 from p2pmods.node.control.outage import is_covered, outage_lines
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
     from pathlib import Path
 
     from p2pmods.base.reports.mesh import SwarmReport
@@ -38,27 +39,25 @@ if TYPE_CHECKING:
 PUBLIC: Final = "public"
 
 
-def go_report(data: Path, goproxy: str, api: str | None, gonoproxy: str = "") -> GoReport:
-    """Return whether the value `goproxy` leads to the node of `data`. `api` is the node's URL if it is running."""
+def go_report(data: Path, values: Mapping[str, str], api: str | None) -> GoReport:
+    """Return whether Go's `values` lead to the node of `data`. `api` is the node's URL if it is running."""
     record = None
     with suppress(UserError):  # `doctor` reports a damaged record.
         record = read_setup_record(data)
-    first, *fallbacks = re.split("[,|]", goproxy.strip(" ,|"))
-    if api is not None:
-        url = urlsplit(api)
-        # The record has a host name if `listen` does.
-        recorded = record.node if record is not None and urlsplit(record.node).port == url.port else None
-        uses_node = SelfAddresses(Address(url.hostname or "", url.port or 0), recorded).matches(first.strip())
-    else:
-        uses_node = record is not None and SelfAddresses(Address("", 0), record.node).matches(first.strip())
-    strict = uses_node and not fallbacks
-    exposes = is_via_node(gonoproxy) and not strict
+    url = urlsplit(api or "")
+    # The record has a host name if `listen` does.
+    recorded = record.node if record and (api is None or urlsplit(record.node).port == url.port) else None
+    addresses = SelfAddresses(Address(url.hostname or "", url.port or 0), recorded)
+    settings = DownloadSettings.of(values, addresses.matches)
+    strict = settings.uses_node and not settings.has_alternatives
     go: GoReport = {
         "set_up": record is not None,
-        "uses_node": uses_node,
+        "uses_node": settings.uses_node,
         "strict": strict,
-        "exposes_private": exposes,
+        "exposes_private": is_via_node(settings.no_proxy.text) and not strict,
     }
+    if settings.uses_node and settings.before:
+        go["after_proxy"] = True
     if is_off(data):
         go["off"] = True
     return go
@@ -66,14 +65,14 @@ def go_report(data: Path, goproxy: str, api: str | None, gonoproxy: str = "") ->
 
 def go_status(data: Path, settings: GoSettings, report: StatusReport) -> GoReport:
     """Return the `go` section for `report`, with the route of its teams' private modules."""
-    go = go_report(data, settings.get("GOPROXY"), report["api"], settings.get("GONOPROXY"))
+    go = go_report(data, settings.current()[0], report["api"])
     go["via_git"] = str(via_git(shared_patterns(report), settings))
     return go
 
 
 def direct_patterns(settings: GoSettings) -> Patterns:
     """Return the paths that `go` requests from no proxy. A value such as `none` stands for no path."""
-    listed = settings.get("GONOPROXY") or settings.get("GOPRIVATE")
+    listed = settings.downloads().no_proxy.text
     return Patterns(",".join(filter(can_match, listed.split(","))))
 
 

@@ -30,6 +30,7 @@ from p2pmods.config.joined_swarms import Memberships, parse_swarm_setting
 from p2pmods.config.load import load_offline, load_private
 from p2pmods.go.gocmd.arguments import GO_PROGRAM_NAME, GoCommand
 from p2pmods.go.gocmd.build_mode import BuildMode
+from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.node.control.team_health import missing_policy_problem
 
 if TYPE_CHECKING:
@@ -85,7 +86,7 @@ def run(flags: Mapping[str, object], command: Sequence[str], *, fresh: bool) -> 
         changes |= session.go_variables(os.environ)
         # `go` would contact version control for private modules. Without any, GONOPROXY must stay unset, because
         # every value of it changes how `go` queries replaced modules.
-        if is_offline and (go.settings.get("GONOPROXY") or go.settings.get("GOPRIVATE")):
+        if is_offline and DownloadSettings.of(go.settings).no_proxy.text:
             changes["GONOPROXY"] = "none"
         is_go_only = is_go and go.name not in _COMMANDS_THAT_RUN_PROGRAMS
         # Another program could set GOPROXY, and would then send the private paths to that proxy.

@@ -23,6 +23,7 @@ from p2pmods.base.errors import P2pmodsError, UserError, printable
 from p2pmods.base.system.programs import run_captured
 from p2pmods.cli.go.refused_versions import GoModuleCache, ask_refusals, by_module
 from p2pmods.cli.terminal.output import FailureLine, plural
+from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gomod.module import ModuleVersion, unescape_path, unescape_version
 from p2pmods.go.gomod.paths import is_toolchain, module_path_prefixes
 from p2pmods.go.gomod.patterns import Patterns, can_match
@@ -68,7 +69,7 @@ class RefusalGuard:
         self._environ = environ
         self._cache = GoModuleCache(environ)
         self._named = dict(_named_versions(go))
-        no_proxy = environ.get("GONOPROXY") or go.settings.get("GONOPROXY") or go.settings.get("GOPRIVATE", "")
+        no_proxy = environ.get("GONOPROXY") or DownloadSettings.of(go.settings).no_proxy.text
         patterns = ",".join(filter(can_match, filter(None, no_proxy.split(","))))
         report = ask_refusals(node, [*self._cache.candidates(project), *self._named], patterns=patterns)
         self._refused = by_module(report)

@@ -66,7 +66,7 @@ def _go_rows(machine: Machine, change: Change) -> list[tuple[str, str]]:
     data = config.data
     private = derive(machine, Goal.OFF).private
     variable = overriding_variable(change, config)
-    if variable is not None and go_report(data, variable, f"http://{config.listen}")["uses_node"]:
+    if variable is not None and go_report(data, os.environ, f"http://{config.listen}")["uses_node"]:
         warn(f"this shell's GOPROXY={variable} still lists the node\nhint: unset it")
     print_messages(override_warnings(private, os.environ))
     rows = [("GOPROXY", redacted_value(read_state(data, os.environ).goproxy, config))]

@@ -14,16 +14,16 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.base.errors import MalformedData, printable
+from p2pmods.base.errors import printable
 from p2pmods.base.problems import Problem
 from p2pmods.base.system.programs import EXITING_PROCESS_ERRORS
 from p2pmods.cli.terminal.output import first_few
 from p2pmods.config.pattern_normalization import is_via_node
-from p2pmods.config.self_address import SelfAddresses, without_self
+from p2pmods.config.self_address import SelfAddresses
 from p2pmods.config.setup_record import TOKEN_PATTERN
 from p2pmods.config.values import Address
+from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gocmd.settings import env_file
-from p2pmods.go.gomod.goproxy import parse_goproxy
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -54,10 +54,8 @@ class SavedSettings:
         if not is_via_node(environ.get("GONOPROXY") or self.values.get("GONOPROXY", "")):
             return None
         node = SelfAddresses(Address("", 0), self.record.node if self.record else None)
-        with suppress(MalformedData):
-            if any(step.url for step in without_self(parse_goproxy(goproxy), node)[0]):
-                return _LEAKS
-        return None
+        settings = DownloadSettings.of(environ, node.matches)
+        return _LEAKS if any(step.url for step in (*settings.before, *settings.after)) else None
 
 
 def restart_request(before: Mapping[str, str], after: SavedSettings) -> Problem | None:

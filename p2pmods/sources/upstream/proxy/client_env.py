@@ -12,7 +12,6 @@ The environment is discarded when the session has ended, and the downloads and t
 
 from __future__ import annotations
 
-import re
 import time
 from functools import cached_property, partial
 from itertools import count
@@ -88,7 +87,7 @@ class ClientEnvironment:
     @cached_property
     def runs_vcs_itself(self) -> bool:
         """Whether this is a `go` command that goes on to `direct` if the node does not find a module."""
-        return self.is_go and "direct" in re.split(r"[\s,|]+", self._settings.get("GOPROXY"))
+        return self.is_go and any(step.kind == "direct" for step in self._settings.downloads().proxies)
 
     @cached_property
     def _settings(self) -> GoSettings:

@@ -193,7 +193,7 @@ def test_goproxy_that_does_not_reach_the_node_is_reported(home: Path) -> None:
     written = "http://127.0.0.1:3070|direct"
 
     def remedy(config: Config, goproxy: str, node: Any) -> str:
-        state = go_report(home, goproxy, node and node.api)
+        state = go_report(home, {"GOPROXY": goproxy}, node and node.api)
         return check_goproxy(config, {"GOPROXY": goproxy}, node, state=state).remedy or ""
 
     assert not remedy(config, written, node)

@@ -111,19 +111,28 @@ def test_summary_stays_short_however_much_is_wrong_and_escapes_external_text() -
         (f"{API}|https://proxy.example", API, True, False),
         ("http://localhost:3070/token", API, True, True),
         (f"{API}/token", None, True, True),
-        (f"https://proxy.example,{API}", API, False, False),
+        (f"{API},off", API, True, True),
+        (f"direct,{API}", API, False, False),
+        (f"{API},typo", API, False, False),
         (API, "http://127.0.0.1:4000", False, False),
         ("http://[", API, False, False),
         ("", None, False, False),
     ],
 )
-def test_go_uses_the_node_only_if_goproxy_lists_it_first(
+def test_go_uses_the_node_only_if_goproxy_leads_to_it(
     home: Path, goproxy: str, api: str | None, uses_node: bool, strict: bool
 ) -> None:
     write_setup_record(home, SetupRecord(API, API, None, "direct", None))
-    go = go_report(home, goproxy, api)
+    go = go_report(home, {"GOPROXY": goproxy}, api)
     assert (go["uses_node"], go["strict"]) == (uses_node, strict)
     assert running(api=api, go=go)["verdict"]["ok"] == (uses_node and api is not None)
+
+
+def test_a_proxy_before_the_node_needs_attention(home: Path) -> None:
+    go = go_report(home, {"GOPROXY": f"https://proxy.example,{API}"}, API)
+    assert (go["uses_node"], go["strict"]) == (True, False)
+    [item] = running(api=API, go=go)["verdict"]["attention"]
+    assert "another proxy first" in item["text"]
 
 
 def test_stopped_node_is_a_problem_for_strict_mode_unless_it_starts_on_demand() -> None:
