@@ -27,6 +27,9 @@ would look it up. That applies to the work for a command or a project that has t
 while Go's own settings have it. The paths that such work uses stay unchecked; see `unchecked_paths.py`. Toolchains
 and paths that have a verified version are exempt, because the database knows them.
 
+A path is *doubtful* if a project needs it, and neither evidence nor trusted settings show that it is public; see
+`builds/projects/path_review.py`. It is unchecked too, and the node sends it nowhere unless a client requests it.
+
 When in doubt, everything is private: if the saved lists are unreadable or too numerous, they are replaced by `*`.
 """
 
@@ -59,7 +62,7 @@ from p2pmods.config.private_lists import (
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import subtract_patterns
-from p2pmods.config.unchecked_paths import UncheckedPaths
+from p2pmods.config.unchecked_paths import DOUBTFUL_FILE_NAME, UncheckedPaths
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.go.gomod.patterns import Patterns
 
@@ -164,6 +167,8 @@ class Privacy:
         self._settings = PrivateLists(config.private, config.no_proxy, config.no_sumdb)
         self._follows_gosumdb = config.origins["sumdb"].startswith(("go env", "default"))
         self.unchecked = UncheckedPaths(config.data)
+        self.doubtful = UncheckedPaths(config.data, DOUBTFUL_FILE_NAME)
+        self._vouched: set[str] = set()
         self._file = config.data / FILE_NAME
         self._remembered: tuple[PrivateLists, ...] = (EVERYTHING,)  # the lists of all commands seen so far
         self._damage: BrokenFile | None = None
@@ -243,7 +248,9 @@ class Privacy:
         return self.may_prefetch(path) and not self.is_unchecked(path)
 
     def may_prefetch(self, path: str) -> bool:
-        """Return whether `path` counts as public for all commands, and no team's policy hides it."""
+        """Return whether `path` counts as public for all commands, is not doubtful, and no team's policy hides it."""
+        if self.is_doubtful(path):
+            return False
         client_lists = chain(_decision_for(path).project_lists, self._client_lists_for(path))
         return not self._hides(client_lists, path) and not self.shared.is_proposed(path)
 
@@ -349,9 +356,34 @@ class Privacy:
             self.unchecked.release([path])
 
     def is_unchecked(self, path: str) -> bool:
-        """Return whether GOSUMDB=off keeps `path` from the checksum database and from peers."""
+        """Return whether GOSUMDB=off or a doubt keeps `path` from the checksum database and from peers."""
         applies = self._is_sumdb_off(_decision_for(path)) or self.unchecked.matches(path)
-        return applies and not self._is_known_to_sumdb(path)
+        return (applies and not self._is_known_to_sumdb(path)) or self.is_doubtful(path)
+
+    def is_doubtful(self, path: str) -> bool:
+        """Return whether `path` may be private although no pattern says so. A command's own request has no doubt."""
+        if not self.doubtful.matches(path) or self.is_vouched(path) or _decision_for(path).command_lists is not None:
+            return False
+        return not self.is_named(path) and not self._is_known_to_sumdb(path)
+
+    def is_named(self, path: str) -> bool:
+        """Return whether a pattern decides about `path`. An earlier command's `*` says nothing about it."""
+        return self._hides((lists.narrowed() for lists in self._client_lists_for(path)), path)
+
+    def is_vouched(self, path: str) -> bool:
+        return path in self._vouched
+
+    def vouch(self, paths: Iterable[str]) -> None:
+        """End the doubt about paths that a request or trusted settings treat as public. Patterns still apply."""
+        for path in paths:
+            if len(self._vouched) < MAX_PUBLIC_PATHS:
+                self._vouched.add(path)
+            self.doubtful.release([path])
+
+    def withhold(self, paths: Iterable[str]) -> None:
+        """Save `paths` as doubtful, unless something has vouched for them. Blocks."""
+        self.doubtful.add(path for path in paths if not self.is_vouched(path))
+        self.doubtful.save_releases()
 
     def is_newly_unchecked(self, path: str) -> bool:
         """Return whether the calling task must pass `path` to `remember_unchecked` before it caches a file."""
@@ -415,14 +447,14 @@ class Privacy:
     @property
     def state(self) -> tuple[object, ...]:
         """A value that changes whenever the set of private paths may have changed."""
-        counts = len(self._requested), self._revealed_count, self.unchecked.version
+        counts = len(self._requested), self._revealed_count, self.unchecked.version, self.doubtful.version
         return self._current_node_lists(), self._remembered, counts, self.shared, self._is_sumdb_off(_NO_PATTERNS)
 
     def to_json(self) -> PrivacyReport:
         """Return the status report: effective patterns, patterns only from clients, and invalid Go patterns."""
         readings, node_lists, upstream, _ = self._current()
         problems = list(go_env_problems(readings[0])) if self._from_go else []
-        problems += [str(damage) for damage in (self._damage, self.unchecked.damage) if damage]
+        problems += [str(damage) for damage in (self._damage, self.unchecked.damage, self.doubtful.damage) if damage]
         if not upstream.is_trusted and subtract_patterns(node_lists[0].private, node_lists[0].no_proxy):
             problems.append(str(self._upstream.distrust_problem()))
         remembered = dict.fromkeys(str(lists.private) for lists in self._remembered)

@@ -21,6 +21,12 @@ _PUBLIC_HOSTS: Final = (
 )
 
 
+def is_on_public_host(path: str) -> bool:
+    """Return whether a module path cannot be private. gopkg.in redirects to anyone's repository on GitHub."""
+    host = path.partition("/")[0]
+    return host in _PUBLIC_HOSTS and host != "gopkg.in"
+
+
 def check_patterns(text: object) -> Patterns:
     """Validate patterns in Go's syntax from a file or an invite.
 

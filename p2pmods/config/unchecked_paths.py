@@ -2,7 +2,9 @@
 
 With `go` alone the checksum database never learns of such a path, not even from later commands, because they find its
 hashes in go.sum. The setting names no pattern, so the node remembers the paths themselves. All other modules are
-verified and shared as before.
+verified and shared as before. The same goes for a path that `go` has cloned although no known pattern matches it.
+
+A second set, in DATA/doubtful.json, has the paths that background work must not send to a proxy either.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 FILE_NAME: Final = "unchecked.json"
+DOUBTFUL_FILE_NAME: Final = "doubtful.json"
 MAX_FILE_SIZE: Final = 64 << 20  # bytes
 MAX_PATHS: Final = 100_000  # beyond this, every path counts as unchecked
 _ALL: Final = frozenset("*")
@@ -37,8 +40,8 @@ class UncheckedPaths:
     Whenever the set changes, so does `version`, and `on_change` is notified in the same thread.
     """
 
-    def __init__(self, data: Path) -> None:
-        self._file = data / FILE_NAME
+    def __init__(self, data: Path, name: str = FILE_NAME) -> None:
+        self._file = data / name
         self._write_lock = threading.Lock()
         self._paths = _ALL
         self._released: set[str] = set()
@@ -86,6 +89,13 @@ class UncheckedPaths:
                 self._released.add(path)
                 self._changed()
 
+    def save_releases(self) -> None:
+        """Make the releases last, for paths that may never get a record. Blocks."""
+        with self._write_lock:
+            if not self._paths.isdisjoint(self._released):
+                self._paths = self.all()
+                self._save()
+
     def _changed(self) -> None:
         self.version += 1
         self.on_change.notify()
@@ -94,7 +104,7 @@ class UncheckedPaths:
         try:
             write_private_json(self._file, sorted(self._paths))
         except OSError as error:
-            log.warning("failed to save paths used with GOSUMDB=off; a restart forgets them", reason=str(error))
+            log.warning("failed to save withheld module paths; a restart forgets them", reason=str(error))
 
 
 def _is_valid(path: str) -> bool:

@@ -117,6 +117,7 @@ def build_api(
         limits=context.limits.api,
         commands=control.commands,
         file_commands=control.file_commands,
+        path_review=ingest.path_review,
         importer=control.importer,
         swarms=core.swarms,
         privacy=core.privacy,

@@ -55,6 +55,7 @@ def build_control(
         core.sessions,
         core.privacy,
         fetch.projects,
+        ingest.path_review,
         fetch.used_files,
         config,
         context.environ,

@@ -5,8 +5,8 @@ working tree and `repository_needs.py` for commits. `used_files.py` records the 
 `inventory.py` knows which needed files the node has, and `reports.py` reports on them. `p2pmods.builds.replication`
 fetches the rest.
 
-`needs.py` and `committed_needs.py` choose among the files in go.sum. `vendored.py` and `large_graphs.py` find the
-exceptions.
+`needs.py` and `committed_needs.py` choose among the files in go.sum. `large_graphs.py` finds the exceptions.
+`path_review.py` withholds the paths that may be private, with the help of `licenses.py`.
 
 `known_project.py` has the entries of the registry, `projects_file.py` saves them, and `overflow.py` limits them.
 

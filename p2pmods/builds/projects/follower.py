@@ -245,7 +245,7 @@ class Follower:
         return is_same and not any(map(has_changed, followed.tree))
 
     def _inputs(self, project: KnownProject) -> object:
-        return project.modes, project.settings, project.is_confirmed, self._projects.exclusions
+        return project.modes, project.settings, self._projects.exclusions
 
     def _state(self, project: KnownProject) -> object:
         """Return a value that changes if a command or a timeout has changed what is known about the project."""
@@ -284,9 +284,7 @@ class Follower:
         directory, inputs, started = project.directory, self._inputs(project), time.time_ns()
         watch = _Watch(watched_files(directory, project.modes), started)
         installed = self._reader.excused(shared.installed)
-        tree = read_working_tree(
-            Path(directory), project.modes, self.environ, installed, self._parser, project.is_settled
-        )
+        tree = read_working_tree(Path(directory), project.modes, self.environ, installed, self._parser)
         stamp = watch.digest(project.modes)
         update = self._reader.excused(self._projects.update)
         checkout, git_trees = None, []
@@ -299,7 +297,14 @@ class Follower:
             self._projects.missing.discard(directory)
             self._projects.extend_exclusions(real_path(directory), location)
             updated = update(
-                directory, tree.needs, tree.problem, location, tree.go_lines, stamp=stamp, detached_at=detached_at
+                directory,
+                tree.needs,
+                tree.problem,
+                location,
+                tree.go_lines,
+                stamp=stamp,
+                detached_at=detached_at,
+                licenses=tree.licenses,
             )
             if tree.problem or not location.is_known:
                 watch.retry_at = min(watch.retry_at, time.monotonic() + self._limits.reread_interval)

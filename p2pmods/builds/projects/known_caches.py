@@ -14,7 +14,7 @@ from p2pmods.store.module_cache import ModuleCache
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from p2pmods.builds.projects.registry import Projects
+    from p2pmods.builds.projects.registry import KnownProject, Projects
 
 MAX_ENVIRONMENTS: Final = 32
 _CACHE_VARIABLES: Final = ("GOMODCACHE", "GOPATH", "GOENV", "HOME", "XDG_CONFIG_HOME", "USERPROFILE", "APPDATA")
@@ -40,10 +40,16 @@ class CommandCaches:
 
 def known_caches(projects: Projects, default: Path, others: Iterable[str] = ()) -> list[ModuleCache]:
     """Return the `default` cache, those that the projects were last built with, and the `others`. Blocks."""
-    recorded = {mode.module_cache for project in projects.all() for mode in project.modes}
+    return caches_of(projects.all(), default, others)
+
+
+def caches_of(
+    projects: Iterable[KnownProject], default: Path | None, others: Iterable[str] = ()
+) -> list[ModuleCache]:
+    recorded = {mode.module_cache for project in projects for mode in project.modes}
     directories = dict.fromkeys([default, *map(Path, sorted(recorded)), *map(Path, others)])
     caches = []
-    for directory in filter(Path.is_absolute, directories):
+    for directory in filter(Path.is_absolute, filter(None, directories)):
         with suppress(InvalidPath):
             caches.append(ModuleCache(directory))
     return caches

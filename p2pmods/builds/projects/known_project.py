@@ -30,6 +30,15 @@ class BuildSettings:
 
 
 @dataclass(frozen=True, slots=True)
+class Licenses:
+    """Whether a project itself `is_open_source`, and the paths of the `unlicensed` modules in its `vendor/`."""
+
+    is_open_source: bool = False
+    is_vendored: bool = False
+    unlicensed: frozenset[str] = frozenset()
+
+
+@dataclass(frozen=True, slots=True)
 class Committed:
     """The `location` that a project had when its commits were read, and the module paths in them by repository."""
 
@@ -69,6 +78,8 @@ class KnownProject:
     committed: Committed = field(default_factory=Committed, kw_only=True)
     is_added: bool = False  # by `p2pmods projects add`, so it never rests
     is_confirmed: bool = field(default=False, kw_only=True)  # its `settings` are those for downloading its modules
+    confirmed_private: tuple[PrivateLists, ...] = field(default=(), kw_only=True)  # `settings` always include these
+    licenses: Licenses = field(default=Licenses(), kw_only=True)
     is_local: bool = False  # an exclusion covers it
     real_path: str = ""
     id: bytes = field(default_factory=lambda: secrets.token_bytes(ID_SIZE))
@@ -89,10 +100,6 @@ class KnownProject:
             "rest": self.rest,
             "old": self.committed.old,
         }
-
-    def is_settled(self, path: str) -> bool:
-        """Return whether its `settings` can be trusted to keep `path` private if it is."""
-        return self.is_confirmed or any(lists.hides(path) for lists in self.settings.private)
 
     @property
     def needs_key(self) -> object:

@@ -19,7 +19,7 @@ import structlog
 from p2pmods.base.system.files import open_file, pwrite, read_regular, sync, unlink, write_atomic
 from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.builds.projects.exclusions import Exclusion, Exclusions
-from p2pmods.builds.projects.known_project import ID_SIZE, UNREAD, BuildSettings, Committed, KnownProject
+from p2pmods.builds.projects.known_project import ID_SIZE, UNREAD, BuildSettings, Committed, KnownProject, Licenses
 from p2pmods.builds.projects.location import Location
 from p2pmods.config.private_lists import decode_lists, encode_lists
 from p2pmods.go.gocmd.build_mode import BuildMode
@@ -129,6 +129,7 @@ def _encode_use(project: KnownProject) -> dict[str, Any]:
         "id": project.id.hex(),
         "added": project.is_added,
         "settings_confirmed": project.is_confirmed,
+        "confirmed_private": encode_lists(project.confirmed_private),
         "local": project.is_local,
         "private": encode_lists(project.settings.private),
         "toolchain": project.settings.toolchain,
@@ -149,6 +150,9 @@ def _to_json(saved: Saved) -> dict[str, Any]:
             **_encode_use(project),
             **{name: texts[id(project.lists[name])] for name in _NEED_LISTS},
             "go_lines": sorted(project.go_lines),
+            "open_source": project.licenses.is_open_source,
+            "vendored": project.licenses.is_vendored,
+            "unlicensed": sort(project.licenses.unlicensed),
             "problem": project.problem,
             "stamp": saved.stamps.get(project.directory, ""),
             "rest": rests.setdefault(texts[id(project.rest)], len(rests)),
@@ -232,6 +236,8 @@ def _parse(journal: Path, saved: Any) -> Saved:
             committed_location = Location.from_json(item.get("committed_location"))
         plain = BuildMode(toolchain=str(item["toolchain"]), at=float(item["at"]))
         modules = {name: decode_paths(tuple(paths)) for name, paths in item.get("committed_modules", {}).items()}
+        is_confirmed = bool(item.get("settings_confirmed"))
+        unlicensed = decode_paths(tuple(item.get("unlicensed", ())))
         return KnownProject(
             str(item["directory"]),
             float(item["at"]),
@@ -248,7 +254,9 @@ def _parse(journal: Path, saved: Any) -> Saved:
             expired_modes=tuple(map(BuildMode.from_json, item.get("expired_modes", ()))),
             go_lines=_parse_go_lines(item.get("go_lines", ())),
             problem=str(item.get("problem", "")),
-            is_confirmed=bool(item.get("settings_confirmed")),
+            is_confirmed=is_confirmed,
+            confirmed_private=decode_lists(item.get("confirmed_private", item["private"] if is_confirmed else ())),
+            licenses=Licenses(bool(item.get("open_source")), bool(item.get("vendored")), unlicensed),
             checked_out_at=float(item.get("checked_out_at", 0)),
             location=location,
             committed=Committed(

@@ -37,7 +37,9 @@ from p2pmods.protocol.replication.needs import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
+    from p2pmods.builds.projects.known_project import Licenses
     from p2pmods.builds.projects.limits import ProjectLimits
+    from p2pmods.config.private_lists import PrivateLists
     from p2pmods.go.gocmd.arguments import GoCommand
     from p2pmods.go.gomod.go_line import GoLine
     from p2pmods.go.gomod.module import ModuleVersion
@@ -207,7 +209,12 @@ class Projects:
                 self.exclusions.confirmed,
             ):
                 self._set_exclusions(exclusions, must_save=True)
-            self._touch(replace(known, is_added=True, is_confirmed=True), settings, needs, mode, must_save=True)
+            added = replace(_confirmed(known, settings.private), is_added=True)
+            self._touch(added, settings, needs, mode, must_save=True)
+
+    def confirm(self, directory: str, private: Iterable[PrivateLists]) -> None:
+        """Record the patterns with which a known project's modules are downloaded. Later uses only add to them."""
+        self._change(directory, lambda old: _confirmed(old, private))
 
     def _check_room_to_add(self, new: KnownProject) -> None:
         added = [new.repository, *(project.repository for project in self.known() if project.is_added)]
@@ -319,6 +326,7 @@ class Projects:
         *,
         stamp: str = "",
         detached_at: float = 0.0,
+        licenses: Licenses | None = None,
     ) -> KnownProject | None:
         """Replace the needs of a known project's working tree, its `problem` and its `location`, and return it.
 
@@ -334,6 +342,9 @@ class Projects:
                 changed = replace(changed, go_lines=frozenset(go_lines))
             if needs is not None:
                 changed = replace(changed, checked_out_at=detached_at if detached_at > old.at else 0.0)
+            if licenses is not None:
+                earlier = old.licenses.unlicensed if problem else ()
+                changed = replace(changed, licenses=replace(licenses, unlicensed=licenses.unlicensed.union(earlier)))
             if location is None:
                 return changed
             is_complete = location.is_known and not problem
@@ -410,7 +421,8 @@ class Projects:
         *,
         must_save: bool = False,
     ) -> None:
-        settings = replace(settings, private=without_goproxy(settings.private))
+        private = dict.fromkeys((*project.confirmed_private, *without_goproxy(settings.private)))
+        settings = replace(settings, private=tuple(private))
         old, now = self._projects.get(project.directory), self._clock()
         project = self._with_mode(project, replace(mode or BuildMode(toolchain=settings.toolchain), at=now))
         if needs is not None and len(project.modes) > 1:  # The command knows only its own.
@@ -499,6 +511,11 @@ class Projects:
         else:
             self._is_unsaved = False
             self._has_warned = False
+
+
+def _confirmed(project: KnownProject, private: Iterable[PrivateLists]) -> KnownProject:
+    settings = replace(project.settings, private=tuple(dict.fromkeys(without_goproxy(private))))
+    return replace(project, settings=settings, is_confirmed=True, confirmed_private=settings.private)
 
 
 def _with_earlier(needs: Needs, project: KnownProject) -> Needs:

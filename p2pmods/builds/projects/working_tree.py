@@ -12,9 +12,11 @@ from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
 from p2pmods.base.errors import MalformedData, UserError, describe_error
+from p2pmods.builds.projects.known_project import Licenses
+from p2pmods.builds.projects.licenses import is_open_source, unlicensed_in_vendor
 from p2pmods.builds.projects.needs import Needs, needs_of
+from p2pmods.builds.projects.repository import Repository
 from p2pmods.builds.projects.required_files import check_consistency, toolchain_zip
-from p2pmods.builds.projects.vendored import doubtful_paths
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gocmd.project import GoFiles, load_go_mod, read_bounded, used_directories
 from p2pmods.go.gocmd.settings import GoSettings
@@ -35,14 +37,14 @@ _PROJECT_FILES: Final = ("go.mod", "go.sum", "go.work", "vendor", "vendor/module
 class Parsed:
     """What the files of one build say, wherever they are. The `needs` lack the toolchain, which `line` decides.
 
-    A vendored build needs no modules, but tidying it reads `for_tidy`. See `vendored.py` for the `doubtful` paths.
+    A vendored build needs no modules, but tidying it reads `for_tidy`. `unlicensed` is as in `Licenses`.
     """
 
     needs: Needs
     line: GoLine | None
     problem: str
     for_tidy: tuple[Need, ...] = ()
-    doubtful: frozenset[str] = frozenset()
+    unlicensed: frozenset[str] = frozenset()
 
 
 class TreeParser:
@@ -68,7 +70,7 @@ class TreeParser:
         parsed = Parsed(needs, line, "")
         if files.is_vendored:
             for_tidy = self._share(Needs.of(project.needed_sums).listed)
-            parsed = replace(parsed, for_tidy=for_tidy, doubtful=doubtful_paths(project))
+            parsed = replace(parsed, for_tidy=for_tidy, unlicensed=unlicensed_in_vendor(project))
         if _content_key(files) == key:
             self._results[key] = parsed
         return parsed
@@ -101,6 +103,7 @@ class WorkingTree:
     parsed: list[Parsed] = field(default_factory=list)
     modules: list[Path] = field(default_factory=list)  # the directories of its main modules
     builds: set[GoFiles] = field(default_factory=set)  # the files of each mode
+    licenses: Licenses = field(default_factory=Licenses)
     go: LocalGo | None = None  # the `go` command that built it last
     go_lines: set[GoLine] = field(default_factory=set)  # the deciding line of each mode
 
@@ -111,12 +114,10 @@ def read_working_tree(
     environ: Mapping[str, str],
     installed: Callable[[], LocalGo],
     parser: TreeParser | None = None,
-    is_settled: Callable[[str], bool] = lambda _path: False,
 ) -> WorkingTree:
     """Read a project in all of its `modes`. This may block indefinitely.
 
     `installed` returns the node's own `go` command, which counts only if no mode says which one was used.
-    `is_settled` returns whether the project's settings are known to be right for a module path.
     """
     tree = WorkingTree()
     commands = {mode: mode.local_go() for mode in sorted(modes, key=lambda mode: -mode.at)}
@@ -137,7 +138,7 @@ def read_working_tree(
             go = commands.get(mode) or tree.go or installed()
             toolchains = _toolchains(directory, mode, parsed.line, go, environ)
             tree.needs = tree.needs.union(parsed.needs).union(toolchains)
-            if parsed.for_tidy and all(map(is_settled, parsed.doubtful)):
+            if parsed.for_tidy:
                 tree.needs = tree.needs.union(Needs(parsed.for_tidy))
             tree.problem = tree.problem or parsed.problem
         except UserError as error:
@@ -153,6 +154,10 @@ def read_working_tree(
     if not tree.modules:  # Its go.work is unreadable.
         tree.modules.append(directory)
         tree.is_vendored = False
+    repository = Repository.containing(directory)
+    has_license = is_open_source(directory) or (repository is not None and is_open_source(repository.top))
+    unlicensed = frozenset[str]().union(*(parsed.unlicensed for parsed in tree.parsed))
+    tree.licenses = Licenses(has_license and not tree.problem, any(item.for_tidy for item in tree.parsed), unlicensed)
     return tree
 
 

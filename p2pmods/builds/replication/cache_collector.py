@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 
     from p2pmods.builds.projects.inventory import Inventory
     from p2pmods.builds.projects.limits import ProjectLimits
+    from p2pmods.builds.projects.path_review import PathReview
     from p2pmods.builds.replication.cache_needs import CacheNeeds
     from p2pmods.config.privacy import Privacy, PrivacyDecision
     from p2pmods.go.gomod.module import ModuleVersion
@@ -57,6 +58,7 @@ class CacheCollector:
         inventory: Inventory,
         ingester: Ingester,
         privacy: Privacy,
+        review: PathReview,
         environ: Mapping[str, str],
         limits: ProjectLimits,
     ) -> None:
@@ -64,6 +66,7 @@ class CacheCollector:
         self._inventory = inventory
         self._ingester = ingester
         self._privacy = privacy
+        self._review = review
         self._environ = environ
         self._limits = limits
         # For each version's go.mod, its modification time and that of the zip when the clones were last searched.
@@ -116,6 +119,7 @@ class CacheCollector:
         cache = wanted.cache
         needs = {need for version in wanted.versions.values() for need in version.needs}
         unkept = sorted(needs.difference(self._inventory.find(needs)))
+        self._review.update(need.path for need in unkept)
         cached = (need for need in unkept if cache.find(need.key) and not cache.contradicts(need.key, need.h1))
         return [need for need in cached if self._may_keep(wanted, need.key)]
 

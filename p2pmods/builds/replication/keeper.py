@@ -2,6 +2,7 @@
 
 A file in Go's module cache is linked into the store, so that it survives `go clean -modcache`. Any other comes from
 teammates, the bucket or a proxy. Nobody is at the terminal, so version control and credential commands never run.
+A path that may be private is only linked; see `path_review.py`.
 
 The toolchains for teammates' projects come next, because often no teammate has them.
 
@@ -44,6 +45,7 @@ if TYPE_CHECKING:
     from p2pmods.base.problems import Problem
     from p2pmods.builds.projects.inventory import Inventory, KeptFile
     from p2pmods.builds.projects.limits import ProjectLimits
+    from p2pmods.builds.projects.path_review import PathReview
     from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.builds.replication.copier import Copier
     from p2pmods.builds.replication.extras import Extras
@@ -68,6 +70,7 @@ class _Missing:
     is_required: bool
     privacy: PrivacyDecision = field(compare=False)
     demand: Demand = Demand.OWN
+    is_doubtful: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +105,7 @@ class Keeper:
         pacer: Pacer,
         budget: Callable[[Demand], float],
         privacy: Privacy,
+        review: PathReview,
         teammates: Teammates,
         is_online: Callable[[], bool],
         limits: ProjectLimits,
@@ -118,6 +122,7 @@ class Keeper:
         self._pacer = pacer
         self._budget = budget
         self._privacy = privacy
+        self._review = review
         self._teammates = teammates
         self._is_online = is_online
         self._was_online = True
@@ -262,6 +267,7 @@ class Keeper:
         The files that an offline build reads come before all others. Zips that go.sum lists only for the tests of
         dependencies come last.
         """
+        self._review.update()
         missing: dict[Need, PrivacyDecision] = {}
         required = set[Need]()
         kept: dict[Need, KeptFile] = {}
@@ -281,13 +287,23 @@ class Keeper:
         for need in self._toolchains():
             decision = self._privacy.for_project((), need.path)
             own.setdefault(need.key, _Missing("", True, decision, Demand.KEPT_FOR_TEAM))
-        return own | {key: item for key, item in self._find_missing_extras(kept).items() if key not in own}
+        extras = {key: item for key, item in self._find_missing_extras(kept).items() if key not in own}
+        return self._without_withheld(own | extras)
+
+    def _without_withheld(self, missing: dict[FileKey, _Missing]) -> dict[FileKey, _Missing]:
+        """Leave out the files of doubtful paths, unless they can be linked. Blocks."""
+        self._review.update(key.module.path for key, item in missing.items() if item.demand is Demand.USED)
+        doubtful = {key for key in missing if self._privacy.is_doubtful(key.module.path)}
+        held = self._fetcher.local_files.filter_held(list(doubtful)) if doubtful else set()
+        linked = {key: replace(missing[key], is_doubtful=True) for key in held}
+        return {key: item for key, item in missing.items() if key not in doubtful} | linked
 
     def _allowed(self, project: KnownProject, needs: Iterable[Need]) -> dict[Need, PrivacyDecision]:
         """Return those of a project's `needs` that may be requested, with the zips last."""
         allowed = {}
         for need in sorted(needs, key=lambda need: (need.is_zip, need)):
             is_wanted = not need.name.endswith(".info") or self._privacy.may_tell_peers(need.path)
+            is_wanted = is_wanted or self._privacy.is_doubtful(need.path)
             decision = self._privacy.for_project(project.settings.private, need.path)
             if is_wanted and decision.is_allowed and not self._inventory.is_refused(need.name):
                 allowed[need] = decision
@@ -339,13 +355,16 @@ class Keeper:
             return
         if problem is not None or not self._is_wanted(item, wishes):
             return
-        request = FetchRequest(key, item.h1 or None, purpose=FetchPurpose.BACKGROUND, privacy=privacy)
+        is_doubtful = self._privacy.is_doubtful(key.module.path)
+        request = FetchRequest(
+            key, item.h1 or None, cached_only=is_doubtful, purpose=FetchPurpose.BACKGROUND, privacy=privacy
+        )
         is_temporary = True
         is_unlisted = demand is Demand.REPOSITORY and self._teammates.is_unlisted(key)
         count = self._attempts.get(key, _Attempts()).count + 1
         try:
             with request.applied():
-                size = await self._fetch(request, may_copy=not is_unlisted)
+                size = await self._fetch(request, may_copy=not (is_unlisted or is_doubtful))
             self._arrived.add(key)
             if demand in self._allowance:
                 self._allowance[demand] -= size

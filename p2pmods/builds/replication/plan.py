@@ -407,7 +407,9 @@ class Planner:
         for team in teams:
             announced = frozenset[Need]().union(*(item.needs for item in team.sets.values()))
             # A file is announced without its hash only if the checksum database records it.
-            self.privacy.unchecked.release(need.path for need in announced if need.size and not need.h1)
+            recorded = {need.path for need in announced if need.size and not need.h1}
+            self.privacy.unchecked.release(recorded)
+            self.privacy.vouch(recorded)
             wanted = frozenset(filter(partial(self._may_keep, team), announced))
             found = {need for need, file in self.inventory.find(wanted).items() if file.is_verified or need.h1}
             here |= found

@@ -75,6 +75,7 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.sessions import CommandReport, ProviderCounts
     from p2pmods.base.reports.status import UninspectedReport
     from p2pmods.builds.projects.limits import SessionLimits
+    from p2pmods.builds.projects.path_review import PathReview
     from p2pmods.builds.projects.registry import Projects
     from p2pmods.builds.projects.used_files import UsedFiles
     from p2pmods.builds.sessions.session import SessionRegistry
@@ -131,6 +132,7 @@ class GoSessions:
         registry: SessionRegistry,
         privacy: Privacy,
         projects: Projects,
+        review: PathReview,
         used_files: UsedFiles,
         config: Config,
         environ: Mapping[str, str],
@@ -142,6 +144,7 @@ class GoSessions:
         self._registry = registry
         self._privacy = privacy
         self._projects = projects
+        self._review = review
         self._used_files = used_files
         self._config = config
         self._scratch = config.data / "tmp", config.data.resolve() / "tmp"
@@ -247,6 +250,7 @@ class GoSessions:
         finally:
             if session is not None:
                 provisional.stats.merge_into(session.stats)
+                session.has_downloaded |= provisional.has_downloaded
                 provisional.directory = session.directory
                 provisional.location = session.location
                 provisional.private = session.private
@@ -340,19 +344,50 @@ class GoSessions:
                 session.upgrades = await read(partial(_read_upgrades, command, files))
         finally:
             has_go_sum.set()
+        await self._plan_prefetch(session, command, program, plan, files, is_read=found is not None)
+
+    async def _plan_prefetch(
+        self,
+        session: Session,
+        command: GoCommand,
+        program: Path | None,
+        plan: PrefetchPlan,
+        files: GoFiles | None,
+        *,
+        is_read: bool,
+    ) -> None:
+        """Plan the files that may be prefetched, and confirm the project's settings once the command downloads."""
+        read = partial(self._project_reader.read, command.directory)
         # Until the command has a cache miss, only the dashboard needs the result, so there is no hurry.
         with trio.move_on_after(self._limits.session_poll_interval):
             await plan.head_start_over.wait()
         project = None
         if files is not None and command.loads_project:
             project = await read(partial(self._load_project, session, command, program, files))
+        had_downloaded = session.has_downloaded
+        if project is not None and not await self._review_paths(session, project):
+            project = None
         if project is not None:
             if project.files.directory != command.directory:
                 plan.intent = Intent.of(command, is_in_subdirectory=True)
             plan.replaced = project.replaced
-        elif found is None or files is not None:
+        elif not is_read or files is not None:
             plan.replaced = None
         plan.expect([] if project is None else await read(partial(_required_files, project)) or [])
+        if project is not None and not had_downloaded:
+            while not (session.has_downloaded or session.has_ended):  # noqa: ASYNC110 - its end is polled too
+                await trio.sleep(self._limits.session_poll_interval)
+            if session.has_downloaded:
+                await self._review_paths(session, project)
+
+    async def _review_paths(self, session: Session, project: Project) -> bool:
+        """Compare the command's patterns with its project, and return whether that was possible."""
+        has_downloaded = session.has_downloaded and session.has_environment
+        with suppress(P2pmodsError, OSError):
+            record = partial(self._review.record_command, project, session.private, has_downloaded=has_downloaded)
+            await trio.to_thread.run_sync(record, limiter=self._read_limiter, abandon_on_cancel=True)
+            return True
+        return False
 
     def _read_process(
         self, process: Process, run_session: Session | None

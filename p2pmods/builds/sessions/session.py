@@ -76,6 +76,7 @@ class Session:
     last_used_at: float = 0.0
     first_request_at: float = math.inf  # on the trio clock
     has_failed_lookup: bool = False  # it did not get a tile of the checksum database, which `stats` omits
+    has_downloaded: bool = False  # it has requested a go.mod or a zip other than a toolchain
     has_ended: bool = False
 
     @property

@@ -15,6 +15,8 @@ from p2pmods.base.httpd.message import Response, Upload, text
 from p2pmods.builds.sessions.session import Access, SessionRegistry
 from p2pmods.config.self_address import FALLBACK_MARK
 from p2pmods.config.tokens import API_TOKEN_NAME
+from p2pmods.go.gomod.module import FileKind
+from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.node.api.authentication import CONTAINER, sent_secret
 from p2pmods.node.api.dashboard import STATIC_FILES, static_response
 from p2pmods.node.api.module_proxy_responses import CACHE_ONE_MINUTE, NO_STORE, unshared
@@ -41,6 +43,7 @@ if TYPE_CHECKING:
     from p2pmods.node.api.authentication import Authenticator
     from p2pmods.node.api.control import ControlApi
     from p2pmods.node.api.module_proxy import ModuleProxyApi
+    from p2pmods.node.api.prefix_searches import ModuleRoute
     from p2pmods.node.api.public_modules import PublicModulesApi
     from p2pmods.node.api.publishing import PublishApi
     from p2pmods.node.api.sumdb import SumdbApi
@@ -182,6 +185,8 @@ class App:
         with self._foreground, access.waiting(), access.pending_request(describe_route(route)):
             if isinstance(route, NodeRoute):
                 return text(404, "not found")
+            if not (cached_only or access.is_offline or isinstance(route, SumdbRoute)):
+                self._record_evidence(route, access)
             if access.is_public_only:
                 return await self._public_modules.respond(
                     route, access, cached_only=cached_only, client=request.client, target=path, falls_back=falls_back
@@ -209,6 +214,16 @@ class App:
                     import_paths=searches.targets(access.session),
                     falls_back=falls_back,
                 )
+
+    def _record_evidence(self, route: ModuleRoute, access: Access) -> None:
+        """Note a download. An editor requests other metadata even of cached modules, and often without GOPRIVATE."""
+        path = module_path(route)
+        is_download = isinstance(route, FileRoute) and route.key.kind is not FileKind.INFO and not is_toolchain(path)
+        is_hidden = any(lists.hides(path) for lists in access.private or ())
+        if (is_download or access.is_public_only) and not (is_hidden or access.is_provisional):
+            self._privacy.vouch([path])
+        if is_download and access.session is not None:
+            access.session.has_downloaded = True
 
     def _authenticate(self, path: str, headers: Headers) -> tuple[Access | None, str]:
         """Return the request's access, or None if it lacks a valid credential, and the path without its prefixes."""

@@ -1,4 +1,4 @@
-"""Decides which paths in Go's module cache the node may look up in the checksum database on its own.
+"""Decides which module paths are known to be public, so that the node may send them out on its own.
 
 The module cache is shared by all of the user's shells, so it may hold modules that were private under a GOPRIVATE
 that the node has never seen. Matching no pattern is not enough, so something must show that a path is public:
@@ -10,21 +10,27 @@ that the node has never seen. Matching no pattern is not enough, so something mu
 The first alone would cover little, because `go` stores no records while go.sum is complete.
 
 The first two also release a path that was used with GOSUMDB=off.
+
+The node links a project's files into the store unasked, so there a stored file is no evidence. Instead, `Privacy`
+knows which paths were requested or announced as verified by a teammate. A host such as golang.org counts too.
 """
 
 from __future__ import annotations
 
 import os
+import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from p2pmods.base.concurrency.supervision import stop_if_cancelled
 from p2pmods.base.errors import StoreError
+from p2pmods.config.team_patterns import is_on_public_host
+from p2pmods.config.unchecked_paths import MAX_PATHS
 from p2pmods.go.gomod.modfile import MAX_GO_MOD
 from p2pmods.go.gomod.module import FileKey, FileKind, escape_path
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
     from pathlib import Path
 
     from p2pmods.config.privacy import Privacy
@@ -46,6 +52,8 @@ class PublicPaths:
         self._privacy = privacy
         self._databases = databases
         self._changed_mods: set[ModuleVersion] = set()
+        self._unmentioned: set[str] = set()  # by all verified go.mod files other than the changed ones
+        self._searching = threading.Lock()
         self._privacy_state: object = None  # as of the last update, or None if a file has changed since
 
     def on_rows_changed(self, keys: Iterable[FileKey]) -> None:
@@ -60,24 +68,45 @@ class PublicPaths:
     def update(self) -> None:
         """Look for new evidence. Blocks. Raises StoreError."""
         self._privacy_state = self._privacy.state
-        changed = [self._changed_mods.pop() for _ in range(len(self._changed_mods))]
         try:
             paths = self._store.file_rows.unproven_in_module_cache()
             self._privacy.reveal_recorded(paths, self._has_record)
             candidates = set(filter(self._privacy.may_ask_sumdb, paths))
-            unknown = {path for path in candidates - self.public if not (paths[path] or self._has_record(path))}
-            unchecked = self._privacy.unchecked.all()
-            unknown.update(path for path in unchecked if not self._has_record(path))
-            # Earlier updates have searched all other go.mod files for the paths that they withheld.
-            for module in changed if unknown <= self.withheld else self._store.file_rows.proven_mods():
-                if unknown:
-                    stop_if_cancelled()
-                    unknown.difference_update(self._words(module))
+            unchecked, doubtful = self._privacy.unchecked.all(), self._privacy.doubtful.all()
+            unrequested = {path for path in candidates - self.public if not paths[path]}
+            unknown = self._unrecorded(unrequested | unchecked | doubtful)
         except StoreError:
             self._privacy_state, self.withheld = None, frozenset()
             raise
         self.public, self.withheld = frozenset(candidates - unknown), frozenset(unknown)
         self._privacy.unchecked.release(unchecked - unknown)
+        self._privacy.vouch(doubtful - unknown)
+
+    def is_obvious(self, path: str) -> bool:
+        """Return whether there is evidence for a project's path that needs no search. Raises StoreError."""
+        return self._privacy.is_vouched(path) or is_on_public_host(path) or self._store.file_rows.has_proven_mod(path)
+
+    def without_evidence(self, paths: set[str], unless: Callable[[str], bool] = lambda _path: False) -> set[str]:
+        """Return those of a project's `paths` that are not known to be public. Blocks. Raises StoreError."""
+        candidates = {path for path in paths if not self._privacy.is_vouched(path) and not unless(path)}
+        doubtful = {path for path in candidates if not self.is_obvious(path)}
+        unknown = self._unrecorded(doubtful) if doubtful else set()
+        self._privacy.vouch(candidates - unknown)
+        return unknown
+
+    def _unrecorded(self, paths: set[str]) -> set[str]:
+        """Return the paths that have no record, and that no verified go.mod mentions."""
+        unknown = {path for path in paths if not self._has_record(path)}
+        with self._searching:
+            changed = [self._changed_mods.pop() for _ in range(len(self._changed_mods))]
+            earlier, self._unmentioned = self._unmentioned, set()  # After an error, the next search starts over.
+            remaining = earlier | unknown if len(earlier) < MAX_PATHS else set(unknown)
+            for module in changed if unknown <= earlier else self._store.file_rows.proven_mods():
+                if remaining:
+                    stop_if_cancelled()
+                    remaining.difference_update(self._words(module))
+            self._unmentioned = remaining
+            return unknown & remaining
 
     def _has_record(self, path: str) -> bool:
         parent, _, name = escape_path(path).rpartition("/")

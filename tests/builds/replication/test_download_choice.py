@@ -65,7 +65,7 @@ async def test_old_releases_stay_protected_but_are_not_downloaded(world, plans, 
     shop, modules = with_releases(world, *ages)
     for _ in range(2):  # The second node starts from the saved list.
         async with world.node(replicate="own", environ=WITH_GIT) as node:
-            await use(node, shop)
+            await use(node, shop, "add")
             assert await settle(node, plans) == set(modules[skipped:])
             assert f"{modules[0]}.zip" in {need.name for need in node.node.commands.projects.last_copies.needed()}
 
@@ -74,7 +74,7 @@ async def test_old_releases_stay_protected_but_are_not_downloaded(world, plans, 
 async def test_checked_out_tag_is_downloaded_once_it_is_more_than_a_glance(world, plans, monkeypatch, ending):
     shop, modules = with_releases(world, 400, 300, 10)
     async with world.node(replicate="own", environ=WITH_GIT) as node:
-        await use(node, shop)
+        await use(node, shop, "add")
         await settle(node, plans)
         for module in modules[:2]:
             git(shop, "checkout", "-q", module.version)

@@ -58,6 +58,8 @@ async def _fetch(node: NodeServices, request: ControlRequest) -> Response:
     """Bring the files into the cache, and stream one line of JSON for each."""
     session, cached, remaining = await _count_cached(node, request.body)
     wanted = dict.fromkeys(key for _, key in remaining if key is not None)
+    if not session.is_offline:
+        node.privacy.vouch(key.module.path for key in (*cached, *wanted))
     lines = node.bulk_fetch(Access(replace(session, prefetch_plan=None), strict=True), wanted, cached)
     return Response(200, [("Content-Type", "application/jsonl"), NO_STORE], lines)
 

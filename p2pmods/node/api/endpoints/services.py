@@ -9,6 +9,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
     from p2pmods.builds.buildcache.service import BuildCache
+    from p2pmods.builds.projects.path_review import PathReview
     from p2pmods.builds.projects.registry import Projects
     from p2pmods.builds.sessions.build_watcher import BuildWatcher
     from p2pmods.builds.sessions.go_sessions import GoSessions
@@ -40,6 +41,7 @@ class NodeServices:
     swarms: SwarmControl
     privacy: Privacy
     projects: Projects
+    path_review: PathReview
     sessions: SessionRegistry
     go_sessions: GoSessions
     build_cache: BuildCache

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.base.concurrency.request_context import offline_command
-from p2pmods.base.errors import UserError
+from p2pmods.base.errors import StoreError, UserError
 from p2pmods.base.problems import NO_SUCH_SESSION
 from p2pmods.builds.projects.needs import Needs
 from p2pmods.builds.projects.registry import BuildSettings
@@ -60,6 +60,10 @@ async def _open(node: NodeServices, request: ControlRequest) -> OpenedSession:
             if node.projects.is_followed:  # `pins` has all of go.work.sum. The follower adds what is needed of it.
                 listed = Needs(listed.build, listed.build)
             await trio.to_thread.run_sync(node.projects.use, body["project"], settings, listed, mode)
+        if body.flag("uses_reserve") and not is_offline:  # This is `p2pmods get`.
+            paths = (module.path for module, _ in pins.modules)
+            with suppress(StoreError):
+                await trio.to_thread.run_sync(node.path_review.record_get, body["project"], paths)
     process = body.get("process")
     session = node.sessions.open(
         pins,

@@ -1,8 +1,4 @@
-"""Finds the modules in `vendor/` that may be private although no pattern says so.
-
-A vendored build sends no request, so it works without GOPRIVATE. The node must not reveal such a project's private
-paths when it downloads the files that `go mod tidy` and `go mod vendor` read.
-"""
+"""Recognizes open-source licenses, which suggest that a module is public; see `path_review.py`."""
 
 from __future__ import annotations
 
@@ -34,23 +30,23 @@ _OPEN_SOURCE_PHRASES: Final = (
 )
 
 
-def doubtful_paths(project: Project) -> frozenset[str]:
-    """Return the paths of the main and the vendored modules that have no open-source license. Blocks.
-
-    A private fork keeps its license, so the licenses in `vendor/` alone would not show that a project is public.
-    """
+def unlicensed_in_vendor(project: Project) -> frozenset[str]:
+    """Return the paths of the vendored modules that have no open-source license. Blocks."""
+    if not project.files.is_vendored:
+        return frozenset()
     root = project.files.directory
     with_packages = set(_WITH_PACKAGE.findall(read_vendor_list(project.files)))
-    directories = {mod.module_path: root for mod in project.mods}
+    directories: dict[str, Path] = {}
     for mod in project.mods:
         for module in mod.requires:
             if module.path in with_packages:  # `go` copies a license only along with a package.
                 used = replace(mod, requires=(module,)).required
                 directories |= {replacement.path: root / "vendor" / module.path for replacement in used}
-    return frozenset(path for path, directory in directories.items() if not _is_open_source(directory))
+    return frozenset(path for path, directory in directories.items() if not is_open_source(directory))
 
 
-def _is_open_source(directory: Path) -> bool:
+def is_open_source(directory: Path) -> bool:
+    """Return whether the directory has an open-source license. Blocks."""
     with suppress(OSError, UserError):
         for file in directory.iterdir():
             if _LICENSE_NAME.match(file.name) and file.is_file():

@@ -1,0 +1,198 @@
+"""Decides for which module paths a project's settings can be trusted. The others become *doubtful*; see `Privacy`.
+
+A build with a warm cache or with `vendor/` works without GOPRIVATE, so its settings prove nothing. Until a download
+or the user has *confirmed* the settings for a repository, each path needs the evidence of `PublicPaths`. An
+open-source project needs no confirmation if all of its modules on this machine are open source too.
+
+Even a download may lack the patterns, if a Makefile has already fetched the private modules. So a module without
+evidence is a *suspect* if it got here without the node and has no open-source license, or if `go` has cloned it. A
+suspect keeps a download from confirming, and stays doubtful. The user can vouch for it, unless it was cloned.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import defaultdict
+from contextlib import suppress
+from functools import cache, cached_property
+from typing import TYPE_CHECKING
+
+from p2pmods.base.errors import MalformedData
+from p2pmods.base.system.files import read_regular
+from p2pmods.builds.projects.known_caches import caches_of
+from p2pmods.builds.projects.licenses import is_open_source, unlicensed_in_vendor
+from p2pmods.config.private_lists import has_sumdb_mark
+from p2pmods.go.gomod.info import MAX_INFO, parse_info
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+    from pathlib import Path
+
+    from p2pmods.builds.projects.registry import KnownProject, Projects
+    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.private_lists import PrivateLists
+    from p2pmods.go.gocmd.project import Project
+    from p2pmods.proxy.ingest.public_paths import PublicPaths
+    from p2pmods.store.module_cache import Clone, ModuleCache
+    from p2pmods.store.store import Store
+
+
+class PathReview:
+    """Tells `Privacy` which paths of the projects are doubtful. The methods block, and raise StoreError."""
+
+    def __init__(
+        self, projects: Projects, privacy: Privacy, public: PublicPaths, store: Store, default_cache: Path | None
+    ) -> None:
+        self._projects = projects
+        self._privacy = privacy
+        self._public = public
+        self._store = store
+        self._default_cache = default_cache
+        self._lock = threading.Lock()
+        self._reviewed: object = None
+
+    def update(self, others: Iterable[str] = ()) -> None:
+        """Review the projects, and `others` that no project vouches for. Call this before any work on their paths."""
+        with self._lock:
+            state = self._projects.version, self._privacy.state
+            if state != self._reviewed:
+                self._review_projects()
+                self._reviewed = state
+            self._privacy.withhold(self._unknown(set(others)))
+
+    def record_command(self, project: Project, private: Sequence[PrivateLists], *, has_downloaded: bool) -> None:
+        """Confirm the settings of a `go` command that `has_downloaded`, or withhold what they cannot account for."""
+        known = self._projects.find(str(project.files.directory))
+        is_hidden = self._privacy.private_for_client(private).matches
+        paths = {module.path for module, _ in project.sums.modules if not is_hidden(module.path)}
+        copies = self._copies([known] if known else [])
+        candidates = {path for path in paths if not self._public.is_obvious(path)}
+        suspects = self._suspects(candidates, copies, unlicensed_in_vendor(project))
+        if suspects := self._public.without_evidence(suspects):
+            is_confirmed = known is not None and known.is_confirmed
+            self._privacy.withhold(self._unknown(suspects if is_confirmed else candidates))
+        elif has_downloaded:
+            self._privacy.vouch(paths)
+            if known is not None:
+                self._projects.confirm(known.directory, private)
+
+    def record_get(self, directory: str, paths: Iterable[str]) -> None:
+        """Confirm the settings with which `p2pmods get` has just used a project, whose go.sum has `paths`."""
+        if (known := self._projects.find(directory)) is not None:
+            self._privacy.vouch(self._without_cloned(self._unknown(set(paths)), self._copies([known])))
+            self._projects.confirm(known.directory, known.settings.private)
+
+    def _review_projects(self) -> None:
+        projects = self._projects.all()
+        lists = {id(needs): needs for project in projects for needs in project.lists.values()}
+        paths = {key: {need.path for need in needs} for key, needs in lists.items()}
+        unknown = self._unknown(set[str]().union(*paths.values()))
+        # GOSUMDB=off names no path, so a confirmation with it says nothing about a build without it.
+        confirmed = {
+            (project.repository, has_sumdb_mark(project.confirmed_private))
+            for project in self._projects.known()
+            if project.is_confirmed
+        }
+        groups: dict[tuple[str, tuple[PrivateLists, ...]], list[KnownProject]] = defaultdict(list)
+        for project in projects if unknown else ():
+            groups[project.repository, project.settings.private].append(project)
+        copies = self._copies(projects)
+        doubtful = set[str]()
+        for (repository, private), members in groups.items():
+            keys = {id(needs) for project in members for needs in project.lists.values()}
+            needed = set[str]().union(*(paths[key] for key in keys))
+            pending = {path for path in needed & unknown if not any(item.hides(path) for item in private)}
+            doubtful |= pending
+            is_confirmed = not confirmed.isdisjoint([(repository, False), (repository, has_sumdb_mark(private))])
+            self._privacy.vouch(self._trusted(members, pending, copies, is_confirmed=is_confirmed))
+        self._privacy.withhold(doubtful)
+
+    def _trusted(
+        self, projects: Sequence[KnownProject], paths: set[str], copies: _Copies, *, is_confirmed: bool
+    ) -> set[str]:
+        """Return those of `paths` that these projects of one repository show to be public."""
+        candidates = self._without_cloned(paths, copies)
+        if not has_sumdb_mark(projects[0].settings.private):  # A clone may have been deleted since.
+            candidates -= set(filter(self._was_cloned, candidates))
+        if not candidates or any(project.is_added for project in projects):
+            return candidates
+        if not is_confirmed and not all(project.licenses.is_open_source for project in projects):
+            return set()
+        vendored = frozenset[str]().union(*(project.licenses.unlicensed for project in projects))
+        candidates -= self._suspects(candidates, copies, vendored)
+        if is_confirmed or (candidates == paths and any(map(copies.has_modules_of, projects))):
+            return candidates
+        return set()
+
+    def _unknown(self, paths: set[str]) -> set[str]:
+        return self._public.without_evidence(paths, unless=self._privacy.is_named)
+
+    def _without_cloned(self, paths: set[str], copies: _Copies) -> set[str]:
+        """Return the paths that `go` has not cloned. Only the checksum database's evidence releases the others."""
+        cloned = set(filter(copies.is_cloned, paths))
+        self._privacy.remember_unchecked(cloned)
+        return paths - cloned
+
+    def _was_cloned(self, path: str) -> bool:
+        return self._privacy.unchecked.matches(path) and self._privacy.doubtful.matches(path)
+
+    def _suspects(self, paths: set[str], copies: _Copies, vendored: frozenset[str]) -> set[str]:
+        def is_suspect(path: str) -> bool:
+            if copies.is_cloned(path) or self._was_cloned(path):
+                return True
+            is_stored = any(version.zip for version in self._store.versions(path))
+            if is_stored and self._privacy.may_prefetch(path):  # It has passed an earlier review.
+                return False
+            licenses = copies.licenses(path)
+            return path in vendored or (not all(licenses) if licenses else is_stored)
+
+        return set(filter(is_suspect, paths))
+
+    def _copies(self, projects: Iterable[KnownProject]) -> _Copies:
+        return _Copies(caches_of(projects, self._default_cache))
+
+
+class _Copies:
+    """What Go's module caches show about module paths during one review."""
+
+    def __init__(self, caches: Sequence[ModuleCache]) -> None:
+        self._caches = caches
+        self.is_cloned = cache(self._is_cloned)
+        self.licenses = cache(self._licenses)
+
+    def has_modules_of(self, project: KnownProject) -> bool:
+        """Return whether there is any module to judge the project by."""
+        return project.licenses.is_vendored or any(self.licenses(need.path) for need in project.build)
+
+    def _licenses(self, path: str) -> list[bool]:
+        """Return whether each cached version is open source."""
+        return [
+            is_open_source(item.unpacked(ModuleVersion(path, version.version)))
+            for item in self._caches
+            for version in item.versions(path)
+            if item.has(FileKey(ModuleVersion(path, version.version), FileKind.ZIP))
+        ]
+
+    @cached_property
+    def _clones(self) -> list[tuple[ModuleCache, list[Clone]]]:
+        return [(item, clones) for item in self._caches if (clones := item.clones())]
+
+    def _is_cloned(self, path: str) -> bool:
+        name = f"{path}/".replace(".git/", "/")
+        for item, clones in self._clones:
+            origins = _origins(item, path)  # A vanity path differs from its repository.
+            if any(name.startswith(f"{clone.repository}/") or clone.url in origins for clone in clones):
+                return True
+        return False
+
+
+def _origins(module_cache: ModuleCache, path: str) -> list[object]:
+    """Return the repository URLs in the cached `.info` files of a path."""
+    urls: list[object] = []
+    for version in module_cache.versions(path):
+        key = FileKey(ModuleVersion(path, version.version), FileKind.INFO)
+        with suppress(OSError, MalformedData):
+            info = parse_info(read_regular(module_cache.download / key.url_path, MAX_INFO))
+            urls.append((info.origin or {}).get("URL"))
+    return urls
