@@ -51,7 +51,10 @@ def generate(seed: int) -> list[str]:
         setup.append("fill")
     rng.shuffle(setup)
     later = [step for episode in rng.sample(_EPISODES, 3) for step in episode]
-    return ["clone public private", *setup, first_use, *later]
+    history = ["clone public private", *setup, first_use, *later]
+    if rng.random() < 0.1:  # `get` and `run` then start temporary nodes.
+        return [step for step in history if step not in ("on", "on-here", "restart")]
+    return history
 
 
 def _settings(rng: random.Random) -> list[str]:

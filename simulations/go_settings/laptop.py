@@ -22,11 +22,12 @@ if TYPE_CHECKING:
 
     from simulations.go_settings.servers import Servers
 
-# Each step's command with p2pmods, and without it.
+# Each step's command with p2pmods, and without it. `on` refuses to run until the user unsets GOPROXY.
 COMMANDS: Final = {
-    "on": ("cd && p2pmods on --yes", "true"),
-    "on-here": ("p2pmods on --yes", "true"),
+    "on": ("cd && env -u GOPROXY p2pmods on --yes", "true"),
+    "on-here": ("env -u GOPROXY p2pmods on --yes", "true"),
     "restart": ("p2pmods restart", "true"),
+    "merge": ("git merge -q", "git merge -q"),
     "get": ("p2pmods get .", "go mod download"),
     "run": ("p2pmods run -- go build", "go build"),
     "make": ("make", "make"),
