@@ -77,6 +77,8 @@ def _run(workspace: Workspace, options: argparse.Namespace) -> None:
     print(format_outcomes(outcomes), end="\n\n", flush=True)
     not_found = {path for outcome in outcomes.values() for path in outcome.traffic.not_found}
     gaps = mirror.fill_gaps(not_found)
+    unavailable = sorted(path for path in not_found.difference(gaps) if path.endswith(".zip"))
+    print(format_list("Requested zips that the real upstream did not serve either", unavailable), end="\n\n")
     print(format_list("Requests that failed only because the mirror lacked the file", gaps))
     if gaps:
         raise BenchFailed("the mirror was incomplete and has been filled, so run the benchmark again")
