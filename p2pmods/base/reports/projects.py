@@ -30,6 +30,7 @@ class ProjectReport(ProjectPlace):
     refused: NotRequired[int]  # how many of the missing files may not be used, such as a denied version's zip
     refusal: NotRequired[str]  # what happened to the first of those versions, or empty
     direct: NotRequired[int]  # how many of the missing files `go` does not request from the node
+    withheld: NotRequired[int]  # module paths that background work does not send, because they may be private
     problem: NotRequired[str]  # why the project's needs are not fully known, or empty
     added: NotRequired[bool]
     local: NotRequired[bool]
@@ -120,6 +121,7 @@ class ProjectsSummary(ProjectCounts):
     by_repository: NotRequired[ProjectCounts]
     repositories: NotRequired[list[RepositoryReport]]
     removed: NotRequired[list[str]]
+    withheld: NotRequired[int]  # repositories that have a project with `withheld` paths
     ready_directories: NotRequired[list[str]]  # most recently used first
     unready_directories: NotRequired[list[str]]  # includes the projects whose needs are unknown
     vanished: NotRequired[VanishedReport]

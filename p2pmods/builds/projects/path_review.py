@@ -68,7 +68,8 @@ class PathReview:
         paths = {module.path for module, _ in project.sums.modules if not is_hidden(module.path)}
         copies = self._copies([known] if known else [])
         candidates = {path for path in paths if not self._public.is_obvious(path)}
-        suspects = self._suspects(candidates, copies, unlicensed_in_vendor(project))
+        suspects = self._unlicensed(candidates, copies, unlicensed_in_vendor(project))
+        suspects |= set(filter(copies.is_cloned, candidates)) | self._once_cloned(candidates, private)
         if suspects := self._public.without_evidence(suspects):
             is_confirmed = known is not None and known.is_confirmed
             self._privacy.withhold(self._unknown(suspects if is_confirmed else candidates))
@@ -113,14 +114,13 @@ class PathReview:
     ) -> set[str]:
         """Return those of `paths` that these projects of one repository show to be public."""
         candidates = self._without_cloned(paths, copies)
-        if not has_sumdb_mark(projects[0].settings.private):  # A clone may have been deleted since.
-            candidates -= set(filter(self._was_cloned, candidates))
+        candidates -= self._once_cloned(candidates, projects[0].settings.private)
         if not candidates or any(project.is_added for project in projects):
             return candidates
         if not is_confirmed and not all(project.licenses.is_open_source for project in projects):
             return set()
         vendored = frozenset[str]().union(*(project.licenses.unlicensed for project in projects))
-        candidates -= self._suspects(candidates, copies, vendored)
+        candidates -= self._unlicensed(candidates, copies, vendored)
         if is_confirmed or (candidates == paths and any(map(copies.has_modules_of, projects))):
             return candidates
         return set()
@@ -134,13 +134,14 @@ class PathReview:
         self._privacy.remember_unchecked(cloned)
         return paths - cloned
 
-    def _was_cloned(self, path: str) -> bool:
-        return self._privacy.unchecked.matches(path) and self._privacy.doubtful.matches(path)
+    def _once_cloned(self, paths: set[str], private: Sequence[PrivateLists]) -> set[str]:
+        """Return the paths that an earlier review found cloned. With GOSUMDB=off, all paths look like that."""
+        if has_sumdb_mark(private):
+            return set()
+        return set(filter(self._privacy.doubtful.matches, filter(self._privacy.unchecked.matches, paths)))
 
-    def _suspects(self, paths: set[str], copies: _Copies, vendored: frozenset[str]) -> set[str]:
+    def _unlicensed(self, paths: set[str], copies: _Copies, vendored: frozenset[str]) -> set[str]:
         def is_suspect(path: str) -> bool:
-            if copies.is_cloned(path) or self._was_cloned(path):
-                return True
             is_stored = any(version.zip for version in self._store.versions(path))
             if is_stored and self._privacy.may_prefetch(path):  # It has passed an earlier review.
                 return False

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import cache
 from typing import TYPE_CHECKING, Final, Protocol
 
 from p2pmods.base.errors import StoreError
@@ -71,6 +72,7 @@ class ProjectReports:
     routes: GoRoutes
     team: TeamProjects | None  # None unless the node replicates with teams
     replication: Callable[[], ReplicationReport | None]
+    is_withheld: Callable[[str], bool] = field(kw_only=True)  # whether background work leaves a path alone
     _visitor: DirectoryVisitor = field(default_factory=lambda: DirectoryVisitor(RESTING_TIMEOUT), init=False)
 
     def report(self, proxies: str = "") -> ProjectsReport:
@@ -101,6 +103,7 @@ class ProjectReports:
             "by_repository": _counts(active, sum(row["state"] == "ready" for row in rows), len(rows) - len(active)),
             "repositories": rows,
             "removed": self._removed(),
+            "withheld": len({report["repository"] for report in reports if report["withheld"]}),
             "ready_directories": ready,
             "unready_directories": [report["directory"] for report in reports if report["missing"]],
             "replication": self.replication(),
@@ -173,6 +176,7 @@ class ProjectReports:
         marks = {need: mark for need, key in others.items() if (mark := self.local_files.refusal(key))}
         absent = self._find_absent(others) | marks.keys()
         missing_direct = self._find_missing_direct(projects, proxies)
+        withheld = self._count_withheld(projects)
         reports: list[ProjectReport] = []
         for project in projects:
             direct = missing_direct[project.directory]
@@ -191,6 +195,7 @@ class ProjectReports:
                     "refused": len(refused),
                     "refusal": refused[0].summary if refused else "",
                     "direct": len(direct),
+                    "withheld": withheld[project.directory],
                     "problem": project.problem,
                     "added": project.is_added,
                     "local": project.is_local,
@@ -199,6 +204,17 @@ class ProjectReports:
                 }
             )
         return reports
+
+    def _count_withheld(self, projects: Sequence[KnownProject]) -> dict[str, int]:
+        """Return the number of withheld paths by project. Old releases would not be downloaded in any case."""
+        is_withheld = cache(self.is_withheld)
+        lists = {id(needs): needs for project in projects for needs in project.lists.values()}
+        paths = {key: {need.path for need in needs if is_withheld(need.path)} for key, needs in lists.items()}
+        counts = {}
+        for project in projects:
+            on_branches = paths[id(project.rest)] - paths[id(project.committed.old)]
+            counts[project.directory] = len(on_branches.union(paths[id(project.listed)], paths[id(project.fetched)]))
+        return counts
 
     def _find_absent(self, keys: Mapping[Need, FileKey]) -> set[Need]:
         """Return the needs that have no copy with their hash, not even in Go's module cache."""

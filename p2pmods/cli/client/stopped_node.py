@@ -139,13 +139,24 @@ class _DirectoryState:
         routes = GoRoutes(self.data, os.environ) if config is None else GoRoutes.to_node(config, os.environ)
         inventory = Inventory(store)
         last_copies = LastCopies(store, projects, inventory, cache(partial(self._read_teams, config)), saves=False)
+        privacy = None if config is None else Privacy(config, GoSettings(os.environ))
         return StoreCommands(
             store,
             local_files,
             ProjectReports(
-                projects, follower, used_files, inventory, last_copies, store, local_files, routes, None, lambda: None
+                projects,
+                follower,
+                used_files,
+                inventory,
+                last_copies,
+                store,
+                local_files,
+                routes,
+                None,
+                lambda: None,
+                is_withheld=lambda path: privacy is not None and privacy.is_doubtful(path),
             ),
-            privacy=None if config is None else Privacy(config, GoSettings(os.environ)),
+            privacy=privacy,
             has_sumdb=config is not None and config.sumdb is not None,
             in_module_cache=lambda: local_files.in_module_cache() if config and config.module_cache else None,
             is_scanned=lambda: config is not None,

@@ -58,11 +58,15 @@ def project_lines(report: ProjectsReport, *, is_running: bool, needs_start: bool
     readable = [item for item in projects if item.get("exists") and not item.get("problem")]
     if any(item.get("direct", 0) > item.get("refused", 0) for item in readable):
         notes.append(not_restored_note())
+    withheld = describe(item for item in readable if item.get("withheld"))
+    notes += [
+        f"{printable(text, 1000)}: modules that may be private are not downloaded or verified." for text in withheld
+    ]
     lines = table([("DIRECTORY", "OFFLINE BUILD", "COPIES", "LAST USED"), *rows])
     return [
         *lines,
         *(["", *notes] if notes else []),
-        *hint_lines(_get_advice(repositories), start_advice() * needs_start),
+        *hint_lines(_withheld_advice() * bool(withheld), _get_advice(repositories), start_advice() * needs_start),
     ]
 
 
@@ -84,6 +88,10 @@ def _get_advice(repositories: list[RepositoryReport]) -> str:
     if len(targets) >= MAX_TARGETS or any("`" in item or not item.isprintable() for item in targets):
         return f"to download the missing files now, run `{suggest('get .')}` in their repository or worktree"
     return f"to download the missing files now, run `{suggest(command_line('get', *targets))}`"
+
+
+def _withheld_advice() -> str:
+    return f"run `{suggest('get .')}` there with the project's real GOPRIVATE and GOPROXY, which its Makefile may set"
 
 
 def not_restored_note() -> str:
@@ -139,6 +147,8 @@ def projects_text(summary: ProjectsSummary) -> str:
     if (copies := counts["min_copies"]) is not None and copies > 1:
         which = "it" if count == 1 else "each" if counts["announced"] == count else f"{counts['announced']:,} of them"
         parts.append(f"the team has {copies:,}{' or more' * (counts['announced'] > 1)} copies of {which}")
+    if withheld := summary.get("withheld"):
+        parts.append(f"{withheld:,} with modules that may be private (see `{suggest('projects')}`)")
     if counts["partial"]:
         parts.append(f"{counts['partial']:,} only partly replicated")
     if resting:

@@ -1,0 +1,85 @@
+"""Background work sends a project's path only with evidence, or with settings that a download has confirmed."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+
+from p2pmods.cli.report.projects import project_lines
+from p2pmods.go.gomod.module import ModuleVersion
+from tests.builds.projects.samples import add_project, project_files, wait_summary, write_files
+from tests.builds.replication.replicas import GADGET, has, wait_kept
+from tests.go_commands import go, project
+from tests.polling import wait_until
+from tests.store.module_caches import fill_module_cache
+from tests.world import WIDGET
+
+pytestmark = pytest.mark.slow
+
+SECRET = ModuleVersion("corp.example/lib", "v1.0.0")
+WELL_KNOWN = ModuleVersion("golang.org/x/text", "v0.1.0")  # The keeper requests it after the others.
+MIT = "Permission is hereby granted, free of charge"
+CLONE = {"cache/vcs/1.info": f"git3:https://{SECRET.path}", "cache/vcs/1/objects/pack/1": ""}
+LICENSED = {f"{SECRET}/LICENSE": MIT}
+
+
+async def start_warm(world, cluster, extra_files):
+    for module in SECRET, WELL_KNOWN, GADGET:
+        world.publish(module)
+    cache = write_files(fill_module_cache(world, world.directory / "project-cache", SECRET), extra_files)
+    return await cluster.start("ann", replicate="own", module_cache=str(cache)), cache
+
+
+@pytest.mark.parametrize(("action", "extra_files"), [("use", LICENSED), ("add", CLONE)])
+async def test_path_without_evidence_is_only_linked(world, cluster, action, extra_files):
+    node, cache = await start_warm(world, cluster, extra_files)
+    shop = await add_project(world, node, SECRET, action=action)
+    await wait_kept(node, SECRET)
+    await cluster.stop(node)
+    shutil.rmtree(cache)
+    write_files(shop, project_files(world, world.publish(ModuleVersion(SECRET.path, "v1.1.0")), WELL_KNOWN))
+    node = await cluster.start("ann", replicate="own")
+    await wait_kept(node, WELL_KNOWN)
+    await node.wait_proven()
+    assert world.request_count(SECRET.path) == 0
+    report = await node.control("GET", "projects")
+    assert report["projects"][0]["withheld"] == 1
+    assert "GOPRIVATE" in "".join(project_lines(report, is_running=True, needs_start=False))
+
+
+@pytest.mark.parametrize("evidence", ["request", "mention"])
+async def test_new_evidence_wakes_the_keeper(world, cluster, evidence):
+    node = await cluster.start("ann", replicate="own")
+    await add_project(world, node, world.publish(GADGET), action="use")
+    await wait_summary(node, lambda summary: summary["withheld"])
+    assert world.request_count(GADGET.path) == 0
+    world.publish(mod=f"module {WIDGET.path}\nrequire {GADGET.path} v0.1.0\n".encode())
+    await node.file(GADGET if evidence == "request" else WIDGET, "mod")
+    await wait_kept(node, GADGET)
+
+
+@pytest.mark.parametrize(("extra_files", "is_public"), [(LICENSED, True), ({}, False), (LICENSED | CLONE, False)])
+async def test_open_source_project_is_public_if_its_modules_are(world, cluster, extra_files, is_public):
+    node, _ = await start_warm(world, cluster, extra_files)
+    write_files(world.directory / "shop", {"LICENSE": MIT})
+    shop = await add_project(world, node, SECRET, action="use")
+    write_files(shop, project_files(world, SECRET, GADGET, WELL_KNOWN))
+    await wait_kept(node, WELL_KNOWN)
+    assert bool(world.request_count(GADGET.path)) == is_public
+
+
+@pytest.mark.go
+@pytest.mark.parametrize("patterns", ["", "corp.example"])
+async def test_download_confirms_only_settings_that_explain_the_cache(world, cluster, patterns):
+    node, _ = await start_warm(world, cluster, {})
+    shop = project(world, [SECRET, world.publish()])
+    await go(node, shop, "list -deps .", GOPRIVATE=patterns)
+    await wait_until(lambda: has(node, SECRET))
+    projects = node.node.commands.projects.projects
+    await wait_until(lambda: (known := projects.find(str(shop))) and known.is_confirmed == bool(patterns))
+    await add_project(world, node, SECRET, GADGET, WELL_KNOWN, name=shop.name, action="use")  # a plain, warm build
+    await wait_kept(node, WELL_KNOWN)
+    await node.wait_proven()
+    assert (world.request_count(SECRET.path), bool(world.request_count(GADGET.path))) == (0, bool(patterns))
+    assert any(lists.hides(SECRET.path) for lists in projects.find(str(shop)).settings.private) == bool(patterns)
