@@ -36,14 +36,23 @@ class LargeGraphs:
         return self._names
 
 
+def is_large(needs: Sequence[Need]) -> bool:
+    """Return whether the files of one go.sum make a large module graph."""
+    mods = {need.name for need in needs if not need.is_zip}
+    return len(mods - _mods_of_zips(needs)) > MAX_SMALL_GRAPH
+
+
+def _mods_of_zips(needs: Sequence[Need]) -> set[str]:
+    return {f"{need.name.removesuffix('.zip')}.mod" for need in needs if need.is_zip}
+
+
 def _only_in_large(lists: Iterable[Sequence[Need]]) -> frozenset[str]:
     large = set[str]()
     others = set[str]()
     for needs in lists:
         mods = {need.name for need in needs if not need.is_zip}
-        with_zip = {f"{need.name.removesuffix('.zip')}.mod" for need in needs if need.is_zip}
-        others |= with_zip
-        if len(mods - with_zip) > MAX_SMALL_GRAPH:
+        others |= _mods_of_zips(needs)
+        if is_large(needs):
             large |= mods
         else:
             others |= mods

@@ -31,8 +31,10 @@ from p2pmods.base.concurrency.supervision import open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import StoreError
 from p2pmods.builds.projects.known_project import distinct
+from p2pmods.builds.projects.large_graphs import is_large
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.go.gomod.paths import is_toolchain
+from p2pmods.go.gomod.semver import sort_key
 from p2pmods.protocol.replication.needs import Need
 from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
@@ -277,6 +279,8 @@ class Keeper:
             needs = set(project.needs(self._projects.platforms)) - known
             known |= needs
             needs |= set(_infos(needs))
+            if needs and not is_large(project.listed):
+                needs |= set(_newest_infos(project.listed))
             found = self._inventory.find(needs)
             kept |= found
             missing |= self._allowed(project, needs.difference(found).difference(missing))
@@ -408,6 +412,17 @@ def _is_glance(project: KnownProject) -> bool:
 
 def _without_glance(project: KnownProject) -> KnownProject:
     return replace(project, listed=project.fetched, build=()) if _is_glance(project) else project
+
+
+def _newest_infos(needs: Iterable[Need]) -> Iterator[Need]:
+    """Yield the `.info` file of each path's newest version, which `go list -m all` would otherwise wait for."""
+    versions: dict[str, set[str]] = {}
+    for need in needs:
+        if need.h1:
+            path, _, version = need.name.rpartition(".")[0].rpartition("@")
+            versions.setdefault(path, set()).add(version)
+    for path, listed in versions.items():
+        yield Need(f"{path}@{max(listed, key=sort_key)}.info")
 
 
 def _infos(needs: Iterable[Need]) -> Iterator[Need]:

@@ -274,9 +274,10 @@ async def test_only_peers_need_the_records_of_a_large_graph(world, cluster, monk
     await add_with_unused(world, node, world.publish(), "".join(line for line in lines if "/go.mod" in line))
     await wait_kept(node, WIDGET)
     await wait_until(lambda: all(has(node, module, "mod") for module in graph))
+    await wait_until(lambda: count > 2 or has(node, graph[-1], "info"))
     await node.wait_proven()
     looked_up = [path for path in world.upstream.requests if "/lookup/" in path]
-    assert (len(looked_up), world.request_count(".info")) == (1 + lookups, 1)
+    assert (len(looked_up), world.request_count(".info")) == (1 + lookups, 1 + (count == 2))
 
 
 async def test_required_file_overtakes_those_that_wait_for_a_build_to_end(world, cluster, monkeypatch):
