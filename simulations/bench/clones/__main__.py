@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -97,4 +98,5 @@ def _working_online(mirror: GrowingMirror, commands: Iterable[Command]) -> list[
 
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # Stop the node and remove the namespaces.
     sys.exit(main(sys.argv[1:]))
