@@ -52,7 +52,7 @@ def generate(seed: int) -> list[str]:
     rng.shuffle(setup)
     later = [step for episode in rng.sample(_EPISODES, 3) for step in episode]
     history = ["clone public private", *setup, first_use, *later]
-    if rng.random() < 0.1:  # `get` and `run` then start temporary nodes.
+    if rng.random() > 0.9:  # `get` and `run` then start temporary nodes.
         return [step for step in history if step not in ("on", "on-here", "restart")]
     return history
 
