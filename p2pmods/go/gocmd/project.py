@@ -24,6 +24,7 @@ from p2pmods.go.gomod.modfile import (
     read_statements,
     unquote,
 )
+from p2pmods.go.gomod.paths import module_path_prefixes
 from p2pmods.go.gomod.semver import sort_key
 
 if TYPE_CHECKING:
@@ -264,17 +265,19 @@ def without_replaced(sums: GoSum, mods: Iterable[ModFile]) -> GoSum:
 def without_stray_zips(sums: GoSum, of_modules: GoSum, mods: Sequence[ModFile]) -> GoSum:
     """Drop the zips that only go.work.sum lists, unless the workspace may select them in place of a requirement.
 
-    Nothing tidies that file, so it lists every zip that anyone has ever downloaded in the workspace.
+    Nothing tidies that file, so it lists every zip that anyone has ever downloaded in the workspace. The zip of a
+    module above a requirement stays too, because `go` reads it to rule out an ambiguous import.
     """
     required = [module for mod in mods for module in mod.required]
     if not all(mod.is_pruned for mod in mods):  # Such a go.mod omits indirect requirements.
         required += [module for module, has_zip in of_modules.modules if has_zip]
     minimums = dict(sorted((module.path, sort_key(module.version)) for module in required))
+    parents = {parent for path in minimums for parent in module_path_prefixes(path)}
 
     def is_needed(path: str, version: str) -> bool:
         if version.endswith("/go.mod") or (path, version) in of_modules.hashes:
             return True
-        return path in minimums and sort_key(version) >= minimums[path]
+        return sort_key(version) >= minimums[path] if path in minimums else path in parents
 
     return GoSum({name: h1 for name, h1 in sums.hashes.items() if is_needed(*name)})
 

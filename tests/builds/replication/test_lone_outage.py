@@ -76,6 +76,20 @@ async def test_random_project_works_without_the_zips_that_nothing_imports(world,
     assert [(await go(node, shop, line)).stdout for line in lines] == expected
 
 
+async def test_workspace_keeps_the_zip_that_rules_out_an_ambiguous_import(world, cluster):
+    nested = world.publish(ModuleVersion(f"{world.publish(GADGET).path}/v2", "v2.0.0"))
+    world.publish(mod=f"module {WIDGET.path}\ngo 1.21\nrequire {GADGET.path} {GADGET.version}\n".encode())
+    node = await cluster.start("ann", replicate="own", mesh=False)
+    shop = world.directory / "shop"
+    await write_module(node, shop, [nested], world)
+    await write_module(node, shop / "tools", [WIDGET], world)
+    await elsewhere(world, node, shop, "work init . tools")
+    await elsewhere(world, node, shop, "list -deps .")
+    await keep(node, shop)
+    world.upstream.fault("/", upstream_faults.status(503))
+    assert f"downloading {GADGET.path} {GADGET.version}" in (await go(node, shop, "list -deps .")).stderr.decode()
+
+
 @pytest.mark.parametrize(("status", "line"), [(404, "list -m all"), (503, f"list -m {GADGET}")])
 async def test_version_is_not_made_up_if_the_proxy_denies_it_or_the_user_asks(world, cluster, status, line):
     world.publish(mod=f"module {WIDGET.path}\ngo 1.21\nrequire {GADGET.path} {GADGET.version}\n".encode())
