@@ -35,7 +35,7 @@ class CommandCaches:
 
     def directories(self) -> list[str]:
         """Return each command's GOMODCACHE. Blocks."""
-        return [GoSettings(dict(variables)).emulate_go_env()["GOMODCACHE"] for variables in list(self._environments)]
+        return [GoSettings(dict(variables)).downloads().module_cache for variables in list(self._environments)]
 
 
 def known_caches(projects: Projects, default: Path, others: Iterable[str] = ()) -> list[ModuleCache]:
