@@ -25,7 +25,8 @@ or that a proxy has served as public.
 GOSUMDB=off makes no path private, but *unchecked*: it is kept from the checksum database, and from peers, which
 would look it up. That applies to the work for a command or a project that has the setting, and to all other work
 while Go's own settings have it. The paths that such work uses stay unchecked; see `unchecked_paths.py`. Toolchains
-and paths that have a verified version are exempt, because the database knows them.
+and paths that have a verified version are exempt, because the database knows them. A path is also unchecked while
+a proxy before the upstream may have it, and stays so if that proxy serves it; see `proxy_order.py`.
 
 A path is *doubtful* if a project needs it, and neither evidence nor trusted settings show that it is public; see
 `builds/projects/path_review.py`. It is unchecked too, and the node sends it nowhere unless a client requests it.
@@ -52,13 +53,14 @@ from p2pmods.config.pattern_normalization import EMPTY_VALUES
 from p2pmods.config.private_lists import (
     EVERYTHING,
     KEYS,
-    SUMDB_OFF_MARK,
     PrivateLists,
     go_env_problems,
     has_sumdb_mark,
     lists_from_go_env,
+    orders_of,
     sumdb_mark,
 )
+from p2pmods.config.proxy_order import OFF, UPSTREAM, ProxyOrder, Steps, before_upstream, expand, followable
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import subtract_patterns
@@ -73,7 +75,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.problems import Problem
     from p2pmods.base.reports.status import PrivacyReport
-    from p2pmods.config.go_upstream import Steps, UpstreamChoice
+    from p2pmods.config.go_upstream import UpstreamChoice
     from p2pmods.config.settings import Config
     from p2pmods.config.values import Address, SwarmSetting
     from p2pmods.go.gocmd.settings import GoSettings, GoValues
@@ -92,12 +94,22 @@ class Route(NamedTuple):
     """Where one module path is requested, as decided from one reading of the settings.
 
     `upstream` is the GOPROXY list. The path is sent there only if it `uses_proxies`. Otherwise it goes to version
-    control, unless there is a `problem`: `go` would send it to proxies, but not to these.
+    control, unless there is a `problem`: `go` would send it to proxies, but not to these. If the command or project
+    has its `own` list, that takes the place of `upstream`.
     """
 
     upstream: Steps
     uses_proxies: bool
     problem: Problem | None = None
+    own: Steps = ()
+
+    @property
+    def steps(self) -> Steps:
+        return self.own or self.upstream
+
+    @property
+    def reaches_upstream(self) -> bool:
+        return before_upstream(self.steps, self.upstream) != self.steps
 
 
 class PrivacyDecision(NamedTuple):
@@ -110,10 +122,19 @@ class PrivacyDecision(NamedTuple):
     path: str = ""
     command_lists: Sequence[PrivateLists] | None = None
     project_lists: Sequence[PrivateLists] = ()
-    sharing_key: object = None  # where a command may send the path, if that differs from other clients
+    answers: object = None  # where a command may send the path, if that differs from other clients
     is_allowed: bool = True  # see `Privacy.for_project`
     is_sumdb_off: bool | None = None  # whether the command or project has GOSUMDB=off; None leaves it to the node
     lookup_rule: Callable[[str], bool] | None = None  # see `Privacy.forwarding_lookup`
+    proxies: Steps = ()  # the GOPROXY entries to follow, unless they are just the upstream
+    order: ProxyOrder | None = None  # the command's, for the prefetches that its request starts
+
+    @property
+    def sharing_key(self) -> object:
+        return (self.answers, self.proxies) if self.proxies else self.answers
+
+    def following(self, proxies: Steps, upstream: Steps) -> PrivacyDecision:
+        return self._replace(proxies=() if expand(proxies, upstream) == upstream else proxies)
 
 
 _NO_PATTERNS: Final = PrivacyDecision()
@@ -126,6 +147,7 @@ class _Reading(NamedTuple):
     lists: tuple[PrivateLists, ...]  # the current ones first
     upstream: UpstreamChoice
     is_sumdb_off: bool
+    order: ProxyOrder  # that of a command with the saved GOPROXY
 
     def sends_private_path(self, path: str, url: str) -> bool:
         """Return whether these settings call `path` private, and still send it to the proxy at `url`."""
@@ -194,33 +216,78 @@ class Privacy:
         self.shared = SharedPaths()  # the paths shared by this node's teams; `set_shared` replaces it
         self.private: PathMatcher = _Matcher(partial(self._is_listed, "private"))
 
-    def serving(self, path: str, client_lists: Sequence[PrivateLists] | None) -> AbstractContextManager[None]:
+    def with_order(
+        self, private: Sequence[PrivateLists], goproxy: str, *, is_go: bool = True, is_launched: bool = False
+    ) -> tuple[PrivateLists, ...]:
+        """Return a command's lists with the order of its effective `goproxy`, unless that changes nothing.
+
+        Only `go` tries the entries before the node by itself. If it `is_launched`, `private` has the order of `run`.
+        """
+        reading = self._current()
+        launcher = next(iter(orders_of(private)), reading.order) if is_launched else None
+        order = reading.order
+        if goproxy:
+            order = self._upstream.order_of(goproxy, reading.readings[0], reading.upstream.steps, launcher)
+        patterns = tuple(lists for lists in private if lists.order is None)
+        if order.whole == reading.order.whole == (UPSTREAM,):
+            return patterns
+        return (*patterns, PrivateLists(order=order if is_go else replace(order, untried=order.whole)))
+
+    def project_proxies(self, project_lists: Iterable[PrivateLists]) -> Steps:
+        """Return the GOPROXY entries that background work follows for a project."""
+        reading, orders = self._current(), orders_of(project_lists)
+        return followable(orders, reading.order.whole + reading.upstream.steps) if orders else reading.order.whole
+
+    def is_unfollowable(self, project_lists: Iterable[PrivateLists]) -> bool:
+        """Return whether background work has to stop in a project's GOPROXY before it has tried all the proxies."""
+        steps = self.project_proxies(project_lists)
+        return steps[-1] is OFF or steps[0].url is None
+
+    def may_be_on_earlier_proxy(self, project_lists: Iterable[PrivateLists], path: str) -> bool:
+        """Return whether `path` may be a private one that only the order of GOPROXY protects."""
+        return self.has_earlier_proxy(project_lists) and not (self.owner(path) or self._is_known_to_sumdb(path))
+
+    def has_earlier_proxy(self, project_lists: Iterable[PrivateLists]) -> bool:
+        """Return whether `go` tries another entry of GOPROXY before the upstream."""
+        return bool(before_upstream(self.project_proxies(project_lists), self.upstream()))
+
+    def serving(
+        self, path: str, client_lists: Sequence[PrivateLists] | None, launcher_lists: Sequence[PrivateLists] = ()
+    ) -> AbstractContextManager[None]:
         """Return a context in which the node serves a request for `path` by a command that has `client_lists`.
 
         It changes the answers only for `path` and its prefixes. A client whose lists are unknown (None) only gets
-        GOSUMDB=off if a running command has it, because it may be that command.
+        GOSUMDB=off if a running command has it, because it may be that command. Under `run`, it also gets the order
+        in `launcher_lists`.
         """
         is_sumdb_off = has_sumdb_mark(self._sessions() if client_lists is None else client_lists)
-        if client_lists is None and not is_sumdb_off:
+        orders = orders_of(launcher_lists if client_lists is None else client_lists)
+        if client_lists is None and not (is_sumdb_off or orders):
             return nullcontext()
         decision = PrivacyDecision(path, client_lists, is_sumdb_off=is_sumdb_off)
         if any(lists.hides(path) for lists in self._remembered):
-            decision = decision._replace(sharing_key=self._changed_answers(decision))
+            decision = decision._replace(answers=self._changed_answers(decision))
         if is_sumdb_off != self._is_sumdb_off(_NO_PATTERNS):
-            decision = decision._replace(sharing_key=(decision.sharing_key, is_sumdb_off))
+            decision = decision._replace(answers=(decision.answers, is_sumdb_off))
+        for order in orders:
+            decision = decision._replace(order=order).following(order.untried, self.upstream())
         return _applying(decision)
 
     def prefetching(self, path: str) -> AbstractContextManager[None]:
-        """Return a context that extends GOSUMDB=off to `path`, if the command that is being served has it."""
-        decision = current_decision()
-        if not decision.is_sumdb_off:
+        """Return a context that extends the served command's GOSUMDB=off and whole GOPROXY list to `path`."""
+        served = current_decision()
+        order = served.order or self._current().order
+        if not served.is_sumdb_off and order.whole == (UPSTREAM,):
             return nullcontext()
-        return _applying(PrivacyDecision(path, sharing_key=decision.sharing_key, is_sumdb_off=True))
+        decision = PrivacyDecision(
+            path, answers=served.answers, is_sumdb_off=served.is_sumdb_off or None, order=order
+        )
+        return _applying(decision.following(order.whole, self.upstream()))
 
     def forwarding_lookup(self, path: str, rule: Callable[[str], bool]) -> AbstractContextManager[None]:
         """Return a context for a client's own lookup of `path`, in which `rule` replaces `may_ask_sumdb`."""
         decision = _decision_for(path)
-        return _applying(decision._replace(path=path, lookup_rule=rule, sharing_key=(decision.sharing_key, rule)))
+        return _applying(decision._replace(path=path, lookup_rule=rule, answers=(decision.answers, rule)))
 
     def for_project(self, project_lists: Iterable[PrivateLists], path: str) -> PrivacyDecision:
         """Return the decision for background work on `path` on behalf of a project that has `project_lists`.
@@ -228,11 +295,13 @@ class Privacy:
         A command in another project may have overruled those lists. The work is then not allowed, because the node
         would later verify and share the downloaded files as public ones.
         """
-        hiding = tuple(lists for lists in project_lists if lists == SUMDB_OFF_MARK or lists.hides(path))
-        if not hiding:
+        hiding = tuple(lists for lists in project_lists if lists.is_mark or lists.hides(path))
+        proxies = self.project_proxies(hiding)
+        if not hiding and proxies == (UPSTREAM,):
             return _NO_PATTERNS
         decision = PrivacyDecision(path, project_lists=hiding, is_sumdb_off=has_sumdb_mark(hiding) or None)
-        return decision._replace(is_allowed=self._changed_answers(decision) is None)
+        is_allowed = all(lists.order for lists in hiding) or self._changed_answers(decision) is None
+        return decision._replace(is_allowed=is_allowed).following(proxies, self.upstream())
 
     def counts_as_public(self, path: str) -> bool:
         """Return whether `path` is in none of the lists, so that it gets all the checks of a public module.
@@ -264,12 +333,24 @@ class Privacy:
         A request keeps its proxies when GOPROXY changes, unless its path has become private since they were chosen.
         """
         route = self.route(path)
-        if any(step.url == url for step in route.upstream):
+        if any(step.url == url for step in route.steps):
             return route.uses_proxies
         return self.counts_as_public(path) or self._former_reading.sends_private_path(path, url)
 
     def route(self, path: str) -> Route:
         """Return where to request `path`. Use no other upstream for the request, since the settings may change."""
+        route, decision = self._upstream_route(path), _decision_for(path)
+        if not decision.proxies or (self._upstream.has_own_list and self._hides((), path)):
+            return route
+        if route.uses_proxies:
+            return route._replace(own=expand(decision.proxies, route.upstream))
+        # What keeps the path from the upstream says nothing about the proxies that the command has named itself.
+        hiding = [lists for lists in decision.command_lists or () if lists.hides(path)]
+        is_for_proxies = route.problem or (hiding and not any(lists.no_proxy.matches(path) for lists in hiding))
+        named = tuple(step for step in decision.proxies if step != UPSTREAM)
+        return Route(route.upstream, uses_proxies=True, own=named) if is_for_proxies and named else route
+
+    def _upstream_route(self, path: str) -> Route:
         reading = self._current()
         steps, is_trusted = reading.upstream
         decision = _decision_for(path)
@@ -351,13 +432,14 @@ class Privacy:
 
     def record_lookup(self, path: str) -> None:
         """Record that the command being served needs a hash that its go.sum lacks, so that `go` would look it up."""
-        is_sumdb_on = _decision_for(path).is_sumdb_off is False
+        decision = _decision_for(path)
+        is_sumdb_on = decision.is_sumdb_off is False and not self._skips_sumdb(decision)
         if is_sumdb_on and self.unchecked.matches(path) and self.may_forward_lookup(path):
             self.unchecked.release([path])
 
     def is_unchecked(self, path: str) -> bool:
         """Return whether GOSUMDB=off or a doubt keeps `path` from the checksum database and from peers."""
-        applies = self._is_sumdb_off(_decision_for(path)) or self.unchecked.matches(path)
+        applies = self._skips_sumdb(_decision_for(path)) or self.unchecked.matches(path)
         return (applies and not self._is_known_to_sumdb(path)) or self.is_doubtful(path)
 
     def is_doubtful(self, path: str) -> bool:
@@ -387,7 +469,7 @@ class Privacy:
 
     def is_newly_unchecked(self, path: str) -> bool:
         """Return whether the calling task must pass `path` to `remember_unchecked` before it caches a file."""
-        is_new = self._is_sumdb_off(_decision_for(path)) and not self.unchecked.has(path)
+        is_new = self._skips_sumdb(_decision_for(path)) and not self.unchecked.has(path)
         return is_new and not self._is_known_to_sumdb(path)
 
     def remember_unchecked(self, paths: Iterable[str]) -> None:
@@ -424,7 +506,7 @@ class Privacy:
 
     def remember(self, client_lists: Sequence[PrivateLists]) -> None:
         """Save the private lists of a running command, so that they outlive it and survive a restart. Blocks."""
-        client_lists = [lists for lists in client_lists if not has_sumdb_mark([lists])]
+        client_lists = [lists for lists in client_lists if not lists.is_mark]
         with self._write_lock:
             self._move_to_end(client_lists)
             client_lists = [replace(lists, goproxy="") for lists in client_lists]
@@ -452,7 +534,7 @@ class Privacy:
 
     def to_json(self) -> PrivacyReport:
         """Return the status report: effective patterns, patterns only from clients, and invalid Go patterns."""
-        readings, node_lists, upstream, _ = self._current()
+        readings, node_lists, upstream, *_ = self._current()
         problems = list(go_env_problems(readings[0])) if self._from_go else []
         problems += [str(damage) for damage in (self._damage, self.unchecked.damage, self.doubtful.damage) if damage]
         if not upstream.is_trusted and subtract_patterns(node_lists[0].private, node_lists[0].no_proxy):
@@ -473,6 +555,10 @@ class Privacy:
         with _applying(decision):
             answers = tuple(bool(question(decision.path)) for question in questions)
         return None if answers == without else answers
+
+    def _skips_sumdb(self, decision: PrivacyDecision) -> bool:
+        has_earlier_proxy = bool(decision.proxies and before_upstream(decision.proxies, self.upstream()))
+        return has_earlier_proxy or self._is_sumdb_off(decision)
 
     def _is_sumdb_off(self, decision: PrivacyDecision) -> bool:
         if decision.is_sumdb_off is not None:
@@ -586,7 +672,9 @@ class Privacy:
         # `go env -w` empties the file before it writes it. That is no reason to switch to Go's default proxy.
         complete = next((values for values in readings if values.saved), readings[0])
         lists = (*map(self._merge_go_values, readings), *self._startup_lists)
-        return _Reading(readings, lists, self._upstream.choose(complete), any(map(sumdb_mark, readings)))
+        upstream = self._upstream.choose(complete)
+        order = self._upstream.order_of(complete.saved.get("GOPROXY", ""), complete, upstream.steps, None)
+        return _Reading(readings, lists, upstream, any(map(sumdb_mark, readings)), replace(order, is_saved=True))
 
     def _merge_go_values(self, values: GoValues) -> PrivateLists:
         go_lists = lists_from_go_env(values)

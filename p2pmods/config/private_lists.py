@@ -12,6 +12,7 @@ from p2pmods.config.pattern_normalization import (
     parse_go_patterns,
     without_via_node,
 )
+from p2pmods.config.proxy_order import ProxyOrder
 from p2pmods.config.team_patterns import overbroad_pattern_error
 from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gomod.patterns import Patterns, can_match
@@ -33,6 +34,8 @@ class PrivateLists:
     `is_explicit` is true if the lists come from the `private` setting rather than from Go's settings. The paths are
     then hidden even from teammates. `goproxy` is the GOPROXY of a running command, if it is known: the proxies that
     may receive the paths outside `no_proxy`. Neither is saved.
+
+    Among the lists of a command or a project, one without patterns may carry its `order`; see `Privacy.with_order`.
     """
 
     private: Patterns = _EMPTY
@@ -40,6 +43,12 @@ class PrivateLists:
     no_sumdb: Patterns = _EMPTY
     is_explicit: bool = False
     goproxy: str = field(default="", repr=False)  # It may contain credentials.
+    order: ProxyOrder | None = None
+
+    @property
+    def is_mark(self) -> bool:
+        """Whether this stands for a setting that covers all paths, rather than for patterns."""
+        return self.order is not None or has_sumdb_mark([self])
 
     def __bool__(self) -> bool:
         """Return whether the lists can match any module path, which GONOPROXY=none, for example, cannot."""
@@ -89,6 +98,10 @@ def has_sumdb_mark(private: Iterable[PrivateLists]) -> bool:
     return any(lists.no_sumdb.text == SUMDB_OFF_MARK.no_sumdb.text for lists in private)
 
 
+def orders_of(private: Iterable[PrivateLists]) -> list[ProxyOrder]:
+    return [lists.order for lists in private if lists.order is not None]
+
+
 def command_lists(settings: Mapping[str, str]) -> tuple[PrivateLists, ...]:
     """Return all lists of a `go` command that has these effective settings."""
     return (*filter(None, [lists_from_go_env(settings)]), *sumdb_mark(settings))
@@ -123,14 +136,20 @@ def go_env_problems(values: Mapping[str, str]) -> Iterator[str]:
 
 def without_goproxy(private: Iterable[PrivateLists]) -> tuple[PrivateLists, ...]:
     """Return the lists in the form in which they may outlive their command."""
-    return tuple(replace(lists, goproxy="") for lists in private)
+    own = (lists for lists in private if lists.order is None or not lists.order.is_saved)
+    return tuple(replace(lists, goproxy="", order=lists.order and lists.order.without_logins()) for lists in own)
 
 
 def encode_lists(private: Iterable[PrivateLists]) -> list[Any]:
-    """Return a command's lists as JSON."""
-    return [[lists.to_json(), lists.is_explicit] for lists in private]
+    """Return a command's lists as JSON. An order takes the place of the flag, where older nodes ignore it."""
+    return [[lists.to_json(), lists.order.to_json() if lists.order else lists.is_explicit] for lists in private]
 
 
 def decode_lists(saved: Any) -> tuple[PrivateLists, ...]:
     """Decode a result of `encode_lists`."""
-    return tuple(replace(PrivateLists.from_json(lists), is_explicit=bool(flag)) for lists, flag in saved)
+    return tuple(
+        PrivateLists(order=ProxyOrder.from_json(flag))
+        if isinstance(flag, list)
+        else replace(PrivateLists.from_json(lists), is_explicit=bool(flag))
+        for lists, flag in saved
+    )

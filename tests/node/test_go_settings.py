@@ -136,7 +136,9 @@ def test_a_fixed_upstream_gets_private_paths_only_if_goproxy_lists_it(machine, l
         machine.start(upstream=PUBLIC)
     assert (machine.recipient(), machine.recipient(WIDGET.path)) == ("refused", PUBLIC)
     assert "no_proxy" in machine.privacy.to_json()["problems"][0]
-    for goproxy in (f"{CORP},{PUBLIC}/", f"{DEFAULT},direct", NODE, "off"):
+    machine.write(GOPROXY=f"{CORP},{PUBLIC}", **lists)
+    assert machine.recipient() == "refused"
+    for goproxy in (f"{PUBLIC}/,{CORP}", f"{DEFAULT},direct", NODE, "off"):
         machine.write(GOPROXY=goproxy, **lists)
         assert machine.recipient() == PUBLIC
         assert machine.privacy.to_json()["problems"] == []

@@ -124,7 +124,7 @@ class CacheObserver:
         if not route.cache.exists():  # It has been cleaned already.
             history.record(route.cache).files.update(*wanted.in_trees.values())
         if command.tools:
-            private = command_lists(command.settings)
+            private = self._privacy.with_order(command_lists(command.settings), command.settings.get("GOPROXY", ""))
             self._privacy.remember(private)
             needs = self._used_files.record_cached_tools(command, route.cache, private)
             wanted.include_files(needs, route.no_proxy, private)

@@ -6,8 +6,6 @@ from dataclasses import dataclass
 from functools import cache
 from typing import TYPE_CHECKING
 
-from p2pmods.config.private_lists import SUMDB_OFF_MARK
-
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -15,6 +13,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.registry import Projects
     from p2pmods.builds.projects.used_files import UsedFiles
     from p2pmods.config.privacy import Privacy, PrivacyDecision
+    from p2pmods.config.private_lists import PrivateLists
     from p2pmods.protocol.replication.needs import Need
 
 
@@ -48,22 +47,24 @@ class Extras:
         """Return the files for the rest of the projects' repositories.
 
         The patterns of all projects apply, even resting ones, because one repository can contain several. GOSUMDB=off
-        covers every path, so it applies only within its own repository.
+        and GOPROXY cover every path, so they apply only within their own repository.
         """
         projects = self.projects.known()
-        private = frozenset(lists for project in projects for lists in project.settings.private)
-        without_mark = private - {SUMDB_OFF_MARK}
-        marked = {project.location.repository for project in projects if SUMDB_OFF_MARK in project.settings.private}
+        patterns = frozenset(lists for project in projects for lists in project.settings.private if not lists.is_mark)
+        by_repository: dict[str, frozenset[PrivateLists]] = {}
+        for project in projects:
+            earlier = by_repository.get(project.location.repository, patterns)
+            by_repository[project.location.repository] = earlier.union(project.settings.private)
         decide = cache(self.privacy.for_project)
         found: dict[Need, PrivacyDecision] = {}
-        seen = set[tuple[int, bool]]()  # The projects of a repository have the same `rest`.
+        seen = set[tuple[int, object]]()  # The projects of a repository have the same `rest`.
         for project in self.projects.all():
-            is_marked = project.location.repository in marked
-            if (id(project.rest), is_marked) in seen or not is_included(project.whole_location):
+            private = by_repository.get(project.location.repository) or patterns.union(project.settings.private)
+            if (id(project.rest), private) in seen or not is_included(project.whole_location):
                 continue
-            seen.add((id(project.rest), is_marked))
+            seen.add((id(project.rest), private))
             for need in project.rest:
-                if (decision := decide(private if is_marked else without_mark, need.path)).is_allowed:
+                if (decision := decide(private, need.path)).is_allowed:
                     found[need] = decision
         return found
 

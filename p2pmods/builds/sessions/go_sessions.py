@@ -422,6 +422,9 @@ class GoSessions:
         if command.environment is not self._environ:
             session.has_environment = command.environment is not parent_environ
             session.private += command_lists(settings)
+            if session.has_environment:
+                goproxy, is_launched = settings.get("GOPROXY", ""), run_session is not None
+                session.private = self._privacy.with_order(session.private, goproxy, is_launched=is_launched)
             # With `vcs_credentials`, the user has chosen the node's own credentials.
             if run_session is not None or not self._config.vcs_credentials:
                 credentials = {name: self._environ[name] for name in ("NETRC", "GOAUTH") if name in self._environ}
@@ -466,7 +469,9 @@ class GoSessions:
     def _record_build(self, command: GoCommand, program: Path) -> None:
         with suppress(P2pmodsError, OSError):
             if (files := command.find_files()) is not None:
-                private = command_lists(command.settings)
+                private = self._privacy.with_order(
+                    command_lists(command.settings), command.settings.get("GOPROXY", "")
+                )
                 self._privacy.remember(private)
                 if has_sumdb_mark(private):
                     self._privacy.remember_unchecked(path for path, _ in read_sums(files.sums).hashes)

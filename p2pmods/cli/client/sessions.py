@@ -154,6 +154,7 @@ def open_session(
             # The patterns in this command's own `private` setting.
             "closed": ",".join(str(lists.private) for lists in private if lists.is_explicit),
             "offline": is_offline,
+            "goproxy": None if environ is None else GoSettings(environ).get("GOPROXY"),
             "environ": None if environ is None else dict(environ),
             # The node keeps `environ` while this process holds a node lease.
             "process": None if environ is None else os.getpid(),

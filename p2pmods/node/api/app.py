@@ -200,7 +200,9 @@ class App:
             searches = self._searches
             proxy = self._module_proxy
             with (
-                self._privacy.serving(module_path(route), access.private),
+                self._privacy.serving(
+                    module_path(route), access.private, access.session.private if access.session else ()
+                ),
                 searches.handling(route, access.session, request.client, proxy.is_package_path, proxy.find_copy),
             ):
                 if isinstance(route, FileRoute) and access.lacks_hash(route.key):

@@ -188,7 +188,10 @@ async def _edit_projects(node: CommandTarget, request: ControlRequest) -> object
         raise invalid_field("action", "add, remove or use")
     if action == "remove":
         return {"removed": await node.commands.in_project_thread(partial(projects.remove, directory))}
-    settings = BuildSettings(body.private_lists(), body.toolchain())
+    private = body.private_lists()
+    if node.commands.privacy is not None:
+        private = node.commands.privacy.with_order(private, body.goproxy())
+    settings = BuildSettings(private, body.toolchain())
     sums = await body.go_sum() or GoSum({})
     needs = await trio.to_thread.run_sync(Needs.of, sums, await body.modules("selected", default=[]))
     if node.commands.privacy is not None and settings.private:

@@ -135,14 +135,20 @@ class FileCommands:
         return remaining, cached
 
     async def locate(
-        self, items: Sequence[Any], toolchain: str | None, listed_h1: Callable[[FileKey], str | None]
+        self,
+        items: Sequence[Any],
+        toolchain: str | None,
+        listed_h1: Callable[[FileKey], str | None],
+        is_withheld: Callable[[str], bool],
     ) -> LocationsReport:
         """Group the files in `items` by who has them: this node (`here`), a `peer`, or nobody (`nowhere`).
 
         Each element of `peer` has the IDs of the nodes that have the file appended to its name. `listed_h1` returns a
-        file's hash in the client's go.sum. `toolchain` is only copied into the report.
+        file's hash in the client's go.sum. `toolchain` is only copied into the report. Peers are not asked about
+        a path that `is_withheld`.
         """
         report, wanted = await trio.to_thread.run_sync(locate_locally, self.local_files, items, listed_h1)
+        wanted = await trio.to_thread.run_sync(lambda: [key for key in wanted if not is_withheld(key.module.path)])
         found = await self.mesh_commands.locate(wanted)
         hashes = {key: h1 for key in wanted if key not in found and (h1 := listed_h1(key)) is not None}
         found |= await self.mesh_commands.locate_by_hash(hashes)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import trio
 
 from p2pmods.base.errors import BadRequest, InvalidPath, InvalidVersion, MalformedData, printable
-from p2pmods.config.private_lists import PrivateLists
+from p2pmods.config.private_lists import MAX_LIST_LENGTH, PrivateLists
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gomod.h1 import GoSum, parse_go_sum
 from p2pmods.go.gomod.module import ModuleVersion
@@ -111,6 +111,13 @@ class Body(dict[str, Any]):
             if explicit := self.get("closed"):  # the patterns in the command's own `private` setting
                 lists += (replace(PrivateLists.from_json({"private": explicit}), is_explicit=True),)
         return lists
+
+    def goproxy(self) -> str:
+        """Return the command's effective GOPROXY. An older command does not say."""
+        goproxy = self.optional("goproxy", str) or ""
+        if len(goproxy) > MAX_LIST_LENGTH:
+            raise invalid_field("goproxy", f"at most {MAX_LIST_LENGTH} characters long")
+        return goproxy
 
     def toolchain(self) -> str:
         return str(self.get("toolchain") or "")[:MAX_TOOLCHAIN_LENGTH]

@@ -13,6 +13,9 @@ when the previous one has failed, has nothing to offer or has used up its head s
    the bucket, then the upstream, then any peer that has the file. (A home is a node that indexes the version; see
    `search.py`.) A home that lacks a metadata file downloads it, so for those the bucket comes before the home.
 
+If the request has a GOPROXY list of its own, the entries before the upstream come before step 3. Only their answer
+shows whether the path may be sent to anyone else.
+
 Peers get a head start, not a monopoly: if they keep clients waiting, `teammates` and `home` run the two sources
 that follow them in parallel (see `peers/head_start.py`).
 
@@ -45,7 +48,7 @@ from p2pmods.base.concurrency.request_context import current_context, fail_fast
 from p2pmods.base.concurrency.singleflight import ModuleSingleflight
 from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.concurrency.waiting_clients import Waiters, current_waiters, has_waiting_client
-from p2pmods.base.errors import P2pmodsError, Refused, SourceError, StoreChanged, StoreError, Unavailable
+from p2pmods.base.errors import NotFound, P2pmodsError, Refused, SourceError, StoreChanged, StoreError, Unavailable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.policy.marks import UPSTREAM_STATES, VersionRefused
@@ -64,6 +67,7 @@ from p2pmods.proxy.ingest.fetch_result import (
 )
 from p2pmods.proxy.ingest.private_module_verifier import USE_GO_SUM
 from p2pmods.sources.upstream.errors import Abandoned, PolicyRefusal, Unreachable, Unresponsive
+from p2pmods.sources.upstream.goproxy_list import fails_go_too
 from p2pmods.sources.upstream.prefix_search import is_redundant_probe
 from p2pmods.store.trust.evidence import SourceKind
 
@@ -340,6 +344,8 @@ class Fetcher:
                 tried = [outcome.with_traceback(None)]  # A cycle through this frame would keep a result's file open.
         if request.cached_only:
             tried.append(CachedOnlyMiss())
+        elif request.privacy.proxies and (found := await self._try_earlier_entries(request)) is not None:
+            return found
         elif isinstance(remote := await self._search_remote(search), FetchResult):
             return remote
         else:
@@ -353,6 +359,25 @@ class Fetcher:
         if has_waiting_client():  # a failed prefetch is not worth reporting
             self._failures.add(failure)
         return failure
+
+    async def _try_earlier_entries(self, request: FetchRequest) -> FetchResult | None:
+        """Try the entries before the upstream, and then continue as for a request from `go`. Raises FetchFailed.
+
+        Returns None if `go` may not get past them. The search then follows the whole list, and keeps the path hidden.
+        """
+        earlier = self._upstream.earlier_entries(request.key.module.path)
+        if not earlier:
+            return None
+        first = replace(request, privacy=request.privacy._replace(proxies=earlier))
+        with first.applied(), fail_fast():
+            outcome = await Search(self._sources, first).upstream()
+            if not isinstance(outcome, SourceError):
+                return outcome
+            has_only_pipes = all(step.fall_through_any for step in earlier)
+            if not (isinstance(outcome, NotFound) or (has_only_pipes and fails_go_too(outcome))):
+                return None
+        later = request.privacy.proxies[len(earlier) :]
+        return await self.get(replace(request, privacy=request.privacy.following(later, self._upstream.steps)))
 
     async def _can_synthesize(self, request: FetchRequest, verdict: FailureVerdict) -> bool:
         """Return whether an `.info` file without a time may stand in for the real one.

@@ -161,7 +161,7 @@ class Search:
         self._is_zip = key.kind is FileKind.ZIP
         # How long `home` may hold up `providers` while it waits for the upstream. A claim has its own deadline.
         self.home_head_start = math.inf if self._is_zip else self.limits.upstream_head_start
-        self._shared_key = key, client_env_for(key.module.path), is_command_offline()
+        self._shared_key = key, client_env_for(key.module.path), is_command_offline(), request.privacy.proxies
         self._result: SharedWork[FetchResult | None] = SharedWork(current_waiters())
 
     @property
@@ -625,7 +625,8 @@ class Search:
             if isinstance(error, PolicyRefusal) and not (is_guess or is_for_guest()):
                 await sources.block_check.record_refusal(key, error)
             return error
-        sources.block_check.record_download(key, result.source)
+        if not self.request.privacy.proxies:  # Another list says nothing about the upstream.
+            sources.block_check.record_download(key, result.source)
         return result
 
     async def _accept_zip(

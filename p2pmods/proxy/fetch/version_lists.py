@@ -455,7 +455,8 @@ class VersionLists:
             _, newest = await _parse(path, query_key, shown)
             if highest != newest:
                 withheld = await self._cooldown.describe(ModuleVersion(path, highest[0]))
-        await self._history.save(path, query_key, SavedResponse(checked, source), newest)
+        if not source.is_unconfirmed:
+            await self._history.save(path, query_key, SavedResponse(checked, source), newest)
         return VersionResponse(shown, source.kind, withheld)
 
     def _highest_listed(self, path: str) -> list[str]:

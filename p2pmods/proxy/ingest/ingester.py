@@ -283,11 +283,16 @@ class Ingester:
                 )
                 raise Refused(source.id, refusal, advice=advice)
         if source.is_unconfirmed and not verified.proven and not isinstance(content, Path):
-            # `go` alone would use it too, but it must not be signed, or outlast a tag that has moved.
-            if key.kind is FileKind.INFO:
-                return synthesized_info(key)
-            return await self.ingest_pinned(key, content, source)
+            return await self._keep_apart(verified, content)
         return await self._commit(verified, content)
+
+    async def _keep_apart(self, verified: VerifiedFile, content: TempFile | bytes) -> FetchResult:
+        """Serve a file that `go` alone would use too. It must not be signed, or reach a command without its hash."""
+        if verified.key.kind is not FileKind.INFO:
+            return await self.ingest_pinned(verified.key, content, verified.source)
+        if verified.source.kind is SourceKind.VCS:
+            return synthesized_info(verified.key)
+        return replace(result_from(verified, content), cacheable=False)
 
     async def _commit(self, verified: VerifiedFile, content: Content) -> FetchResult:
         result = await self._write_behind.put(verified, content)

@@ -3,7 +3,8 @@
 Each entry is a `ProxyStep`: a proxy URL, `direct` (version control) or `off`. After a comma, the next entry is tried
 only if this one responded "not found"; after a pipe, it is tried after any error. Module paths that match GONOPROXY
 go straight to version control. The list can change while the node runs. Like a `go` command, a request keeps the
-list with which it started, unless its path may no longer be sent there.
+list with which it started, unless its path may no longer be sent there. A command or a project can
+have a list of its own; see `config/proxy_order.py`.
 """
 
 from __future__ import annotations
@@ -33,12 +34,15 @@ from p2pmods.base.concurrency.request_context import (
 from p2pmods.base.concurrency.waiting_clients import record_personal_failure
 from p2pmods.base.errors import NotFound, Refused, SourceError
 from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.config.proxy_order import before_upstream, is_among
 from p2pmods.config.values import is_loopback_host
 from p2pmods.go.gomod.module import FileKey, FileKind, escape_path, escape_version, unescape_path
 from p2pmods.sources.upstream.blocked_versions import Availability, Controls, PolicyClient
 from p2pmods.sources.upstream.errors import (
     Abandoned,
+    LoginRejected,
     MalwareRefusal,
+    Postponed,
     StepFailures,
     Unreachable,
     Unresponsive,
@@ -238,6 +242,13 @@ class Upstream:
         finally:
             self._finished_at[key] = trio.current_time()
 
+    def earlier_entries(self, path: str) -> tuple[ProxyStep, ...]:
+        """Return the entries that a public-looking `path` must pass to reach the upstream, if it can reach it."""
+        route = self._privacy.route(path)
+        if not (route.own and route.reaches_upstream and self._privacy.counts_as_public(path)):
+            return ()
+        return before_upstream(route.own, route.upstream)
+
     async def probe_zip(self, key: FileKey, *, corporate_only: bool, reads_body: bool = False) -> Availability:
         """Check whether the proxies serve a zip; see `PolicyClient.probe`. Raises PolicyRefusal."""
         path = key.module.path
@@ -246,6 +257,8 @@ class Upstream:
             return Availability.UNKNOWN
         if not route.uses_proxies:
             return Availability.ABSENT
+        if route.own and (self._privacy.is_unchecked(path) or not route.reaches_upstream):
+            return Availability.UNKNOWN
         policy = self._clients_for(route.upstream).policy
         return await policy.probe(
             key.url_path,
@@ -298,7 +311,7 @@ class Upstream:
         """
         if endpoint.startswith("lookup/"):
             route = self._privacy.route(unescape_path(endpoint.removeprefix("lookup/").rpartition("@")[0]))
-            clients = self._clients_for(route.upstream)
+            clients = self._new_clients(route.own) if route.own else self._clients_for(route.upstream)
             url = url or (None if route.uses_proxies else f"https://{name}")
         else:
             clients = self._clients_for(self.steps)
@@ -448,11 +461,12 @@ class Upstream:
         """
         while True:
             route = self._route(path)
+            is_public = not route.own and self._privacy.counts_as_public(path)
             try:
                 if url is None:
-                    found = await self._walk(route, from_proxy, from_vcs)
+                    found = await self._walk(route, from_proxy, from_vcs, is_public=is_public)
                 else:
-                    found = await self._probe(route, url, from_proxy, from_vcs)
+                    found = await self._probe(route, url, from_proxy, from_vcs, is_public=is_public)
             except Withheld:
                 if self._route(path) == route:
                     raise
@@ -464,38 +478,46 @@ class Upstream:
                 return found
 
     async def _probe(
-        self, route: Route, url: str, from_proxy: FromProxy[T], from_vcs: FromVcs[T]
+        self, route: Route, url: str, from_proxy: FromProxy[T], from_vcs: FromVcs[T], *, is_public: bool
     ) -> tuple[T, Source]:
         """Like `_walk`, for a `url` that may be a prefix probe and stop earlier; see `prefix_search.py`."""
-        probe, steps = current_probe(url), [step for step in route.upstream if step.kind != "off"]
+        probe, steps = current_probe(url), [step for step in route.steps if step.kind != "off"]
+        walk = partial(self._walk, route, from_vcs=from_vcs, is_public=is_public)
         if probe is None or len(steps) < 2:
-            return await self._walk(route, from_proxy, from_vcs)
+            return await walk(from_proxy)
 
         async def request(step: ProxyStep, other_path: str) -> bytes:
             other = self._privacy.route(other_path)
-            if not other.uses_proxies or other.upstream != route.upstream:
+            if not other.uses_proxies or other.steps != route.steps:
                 raise UpstreamNotFound(step.redacted, "private module paths are not sent to a proxy")
             kind = ResourceKind.LIST if probe.endpoint == LIST else ResourceKind.INFO
             return await self._get(
                 step, f"{escape_path(other_path)}/{probe.endpoint}", kind, client_env=client_env_for(other_path)
             )
 
-        return await probe.walk(lambda step: self._walk(route, step, from_vcs), from_proxy, request, steps)
+        return await probe.walk(walk, from_proxy, request, steps)
 
     async def _walk(
-        self, route: Route, from_proxy: FromProxy[T], from_vcs: FromVcs[T], *, skips_silent: bool = True
+        self,
+        route: Route,
+        from_proxy: FromProxy[T],
+        from_vcs: FromVcs[T],
+        *,
+        is_public: bool,
+        skips_silent: bool = True,
     ) -> tuple[T, Source]:
         """Try each entry in order, like modfetch.TryProxies. Paths in GONOPROXY are never sent to a proxy.
 
         A silent proxy before a pipe would delay every request, so it is skipped unless no later entry can help.
+        Unless the path `is_public`, it passes a pipe only where `go` would.
         """
         self._require_online()
         if not route.uses_proxies:
             return await self._from_vcs(from_vcs)
         failures = StepFailures()
         skipped: Unresponsive | None = None
-        for step in route.upstream:
-            may_skip = skips_silent and step.url is not None and self._has_fallback(step) and needs_answer()
+        for step in route.steps:
+            may_skip = is_public and skips_silent and self._has_fallback(step) and needs_answer()
             try:
                 if step.url is None:
                     return await self._without_proxy(step, from_vcs)
@@ -510,13 +532,16 @@ class Upstream:
                     raise skipped or error from None  # Only a request that has waited for an entry may pass it.
                 failures.add(error, direct=step.kind == "direct" and current_context().purpose.may_use_vcs)
                 is_final = isinstance(error, (MalwareRefusal, Abandoned, Withheld))
-                if is_final or not (step.fall_through_any or isinstance(error, NotFound)):
+                is_passed = isinstance(error, NotFound) or (
+                    step.fall_through_any and (is_public or fails_go_too(error))
+                )
+                if is_final or not is_passed:
                     break
         if skipped is None or isinstance(failures.error(), MalwareRefusal):
             raise failures.error()
         if is_fail_fast():
             raise skipped
-        return await self._walk(route, from_proxy, from_vcs, skips_silent=False)
+        return await self._walk(route, from_proxy, from_vcs, is_public=is_public, skips_silent=False)
 
     def _require_online(self) -> None:
         if self.is_forced_offline:
@@ -548,7 +573,7 @@ class Upstream:
         """Return the `Source` of a file that just arrived from `step`, or from version control if `step` is None."""
         if step is None:
             return Source(SourceKind.VCS, _VCS, time.time())
-        return Source(SourceKind.UPSTREAM, step.redacted, time.time())
+        return Source(SourceKind.UPSTREAM, step.redacted, time.time(), is_unconfirmed=not is_among(step, self.steps))
 
     async def _get(
         self,
@@ -588,7 +613,7 @@ class Upstream:
                     client_env=client_env,
                 )
             except UpstreamRefused as error:
-                if anonymous or kind in (ResourceKind.LIST, ResourceKind.SUMDB):
+                if anonymous or kind in (ResourceKind.LIST, ResourceKind.SUMDB) or not is_among(step, self.steps):
                     raise
                 raise (
                     await self._clients.policy.classify_refusal(error, step.url, client_env) or error
@@ -611,8 +636,15 @@ async def _run_accept(accept: Callable[[Source], Awaitable[T]], source: Source) 
         raise UpstreamUnavailable(error.source, error.reason) from error
 
 
+def fails_go_too(error: SourceError) -> bool:
+    """Return whether a proxy would also fail for `go`, which is more patient and has the user's login."""
+    lacks_login = isinstance(error, LoginRejected) and not current_context().purpose.may_prompt
+    is_impatient = isinstance(error, Unresponsive) and is_fail_fast()
+    return not (lacks_login or is_impatient or isinstance(error, (Abandoned, Postponed, Withheld)))
+
+
 def _first_proxy(route: Route) -> str | None:
-    return route.upstream[0].url if route.uses_proxies and route.upstream else None
+    return route.steps[0].url if route.uses_proxies and route.steps else None
 
 
 def _is_remote(url: str) -> bool:

@@ -59,7 +59,7 @@ class Source:
     `id` names the upstream (without credentials), peer, directory or publisher. `at` is a Unix time in seconds.
     `delta` is set for a zip of which only the changes were downloaded. `is_for_guest` is set on the way into the
     store; see `FileRows.guest_files`. So is `is_unconfirmed`, for a file from a clone whose host could not be asked
-    whether the tag has moved.
+    whether the tag has moved, or from a proxy that only one command or project uses.
     """
 
     kind: SourceKind

@@ -405,7 +405,7 @@ def _locate_files(data: Path, required: RequiredFiles, files: GoFiles) -> BuildV
             if time.monotonic() > deadline:
                 raise
             time.sleep(BUSY_POLL_INTERVAL)
-    session = open_session(node, sums, "go.sum", load_private({"data": str(data)}, os.environ))
+    session = open_session(node, sums, "go.sum", load_private({"data": str(data)}, os.environ), environ=os.environ)
     try:
         body = {"toolchain": required.toolchain, "session": session.token}
         reports = [

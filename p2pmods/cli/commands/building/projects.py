@@ -172,6 +172,7 @@ def _request(build: GoCommand, data: Path) -> dict[str, Any]:
         "selected": list(map(str, project.selected)),
         "private": [lists.to_json() for lists in private],
         "closed": ",".join(str(lists.private) for lists in private if lists.is_explicit),
+        "goproxy": GoSettings(os.environ).get("GOPROXY"),
         "toolchain": GoSettings(os.environ).get("GOTOOLCHAIN"),
         "mode": BuildMode.of(build, files).to_json(),
     }

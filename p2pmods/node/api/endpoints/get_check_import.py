@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -43,7 +44,10 @@ async def _check(node: NodeServices, request: ControlRequest) -> LocationsReport
     toolchain = request.body.optional("toolchain", str)
     await trio.to_thread.run_sync(_record_requests, node, keys)
     session = node.sessions.session(str(request.body.get("session")))
-    return await node.file_commands.locate(keys, toolchain, session.listed_h1 if session else lambda _: None)
+    is_withheld = partial(node.privacy.may_be_on_earlier_proxy, session.private if session else ())
+    return await node.file_commands.locate(
+        keys, toolchain, session.listed_h1 if session else lambda _: None, is_withheld
+    )
 
 
 @route("POST", "take")

@@ -50,6 +50,7 @@ async def _open(node: NodeServices, request: ControlRequest) -> OpenedSession:
     client_env = _parse_client_env(body, private_paths, pins)
     if client_env is not None:
         private = tuple(replace(lists, goproxy=client_env.environ.get("GOPROXY", "")) for lists in private)
+    private = node.privacy.with_order(private, body.goproxy(), is_go=False)
     if pins is not None and has_sumdb_mark(private):
         await trio.to_thread.run_sync(node.privacy.remember_unchecked, (path for path, _ in pins.hashes))
     if pins is not None and isinstance(body.get("project"), str):

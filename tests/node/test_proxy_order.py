@@ -1,0 +1,120 @@
+"""In place of `go`, the node follows the whole GOPROXY list of the command or project."""
+
+from __future__ import annotations
+
+import random
+from contextlib import AsyncExitStack, asynccontextmanager
+
+import pytest
+
+from p2pmods.builds.projects.limits import ProjectLimits
+from p2pmods.config.private_lists import decode_lists
+from p2pmods.config.proxy_order import OFF, ProxyOrder, followable
+from p2pmods.go.gomod.goproxy import parse_goproxy
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.testing.upstream import FakeUpstream
+from simulations import upstream_faults
+from tests.builds.projects.samples import add_project, project_files, wait_summary, write_files
+from tests.polling import wait_until
+from tests.seeds import seeds
+from tests.world import WIDGET
+
+pytestmark = pytest.mark.slow
+
+PAYROLL = ModuleVersion("hidden.example/payroll", "v1.0.0")
+
+
+@asynccontextmanager
+async def proxies(count):
+    servers = [FakeUpstream() for _ in range(count)]
+    async with AsyncExitStack() as stack:
+        for server in servers:
+            await stack.enter_async_context(server.running())
+        yield servers
+
+
+def move(world, module, holders):
+    """Leave a published module only on the servers in `holders`."""
+    files = {path: world.upstream.files.pop(path) for path in list(world.upstream.files) if f"{module.path}/" in path}
+    for server in holders:
+        server.files.update(files)
+
+
+def has_heard(server, module):
+    return any(module.path in path for path in server.requests)
+
+
+async def get(node, module, goproxy):
+    """Request a module as `p2pmods get` does, and return the statuses."""
+    token = (await node.control("POST", "sessions", {"goproxy": goproxy}))["token"]
+    names = [f"{module.version}.{kind}" for kind in ("info", "mod", "zip")]
+    statuses = {(await node.get(f"/{token}/{module.path}/@v/{name}")).status_code for name in names}
+    await node.control("DELETE", f"sessions/{token}")
+    await node.control("POST", "prove", {"modules": [str(module)]})
+    return statuses
+
+
+@pytest.mark.parametrize("seed", seeds(1))
+async def test_exactly_the_servers_that_go_would_reach_hear_a_path(world, seed):
+    chance = random.Random(seed)
+    async with proxies(2) as own, world.node() as node:
+        servers = [*own, world.upstream]
+        for number in range(25):
+            module = world.publish(ModuleVersion(f"hidden.example/m{number}x", "v1.0.0"))
+            answers = {server: chance.choice([200, 404, 404, 400]) for server in servers}
+            move(world, module, [server for server in servers if answers[server] == 200])
+            for server in servers:
+                if answers[server] == 400:
+                    server.fault(f"{module.path}/", upstream_faults.status(400))
+            entries = [(server, chance.choice(",|")) for server in chance.sample(servers, chance.randint(1, 3))]
+            goproxy = "".join(server.url + separator for server, separator in entries)[:-1]
+            if goproxy.endswith(world.upstream.url) and chance.random() < 0.5:
+                goproxy = goproxy.replace(world.upstream.url, f"{node.node.url}|{world.upstream.url}")
+            reached = []
+            for server, separator in entries:
+                reached.append(server)
+                if answers[server] == 200 or (answers[server], separator) == (400, ","):
+                    break
+            assert (await get(node, module, goproxy) == {200}) == (answers[reached[-1]] == 200), goproxy
+            assert {server for server in servers if has_heard(server, module)} == set(reached), goproxy
+
+
+async def test_files_from_one_commands_proxy_do_not_reach_others(world):
+    async with proxies(1) as [company], world.node() as node:
+        move(world, world.publish(PAYROLL), [company])
+        assert await get(node, PAYROLL, f"{company.url},{node.node.url}") == {200}
+        assert [(await node.file(PAYROLL, kind)).status_code for kind in ("mod", "zip")] == [404, 404]
+
+
+@pytest.mark.limits(projects=ProjectLimits(poll_interval=0.05))
+async def test_a_project_keeps_its_list_after_a_restart(world):
+    async with proxies(1) as [company]:
+        pulled = project_files(world, world.publish(PAYROLL), world.publish())
+        move(world, PAYROLL, [company])
+        async with world.node(replicate="auto") as node:
+            directory = await add_project(world, node, goproxy=f"{company.url},{node.node.url}")
+        write_files(directory, pulled)
+        async with world.node(replicate="auto") as node:
+            await wait_until(lambda: world.request_count(f"lookup/{WIDGET}"))
+            await wait_summary(node, lambda summary: summary["ready"] == 1)
+            await node.control("POST", "prove", {"modules": [str(PAYROLL)]})
+        assert (has_heard(company, PAYROLL), has_heard(world.upstream, PAYROLL)) == (True, False)
+
+
+@pytest.mark.parametrize("url", ["https://me:secret@b.example", "https://b.example/go?key=secret"])
+def test_a_password_is_not_saved_and_its_proxy_is_not_skipped(url):
+    steps = parse_goproxy(f"a.example,{url}|c.example")
+    saved = ProxyOrder(steps).to_json()
+    assert "secret" not in str(saved)
+    assert followable([ProxyOrder.from_json(saved)], ()) == (steps[0], OFF)
+    assert followable([ProxyOrder.from_json(saved)], parse_goproxy(url)) == steps
+
+
+def test_two_lists_are_followed_only_as_far_as_they_agree():
+    orders = [ProxyOrder(parse_goproxy(text)) for text in ("a.example|b.example", "a.example,c.example")]
+    assert followable(orders, ()) == parse_goproxy("a.example,off")
+
+
+@pytest.mark.parametrize("saved", [[], [1], [["url"]], [["url", 1]], [["url", "ftp://a"]]])
+def test_a_damaged_list_allows_no_download(saved):
+    assert decode_lists([[{}, saved]])[0].order.whole == (OFF,)
