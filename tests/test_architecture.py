@@ -184,6 +184,13 @@ def test_the_flawed_parts_of_the_cryptography_version_for_intel_macs_are_unused(
     assert [path for path in MODULES if any(name in text_of(path) for name in flawed)] == []
 
 
+def test_only_the_parser_splits_goproxy_and_applies_the_default_patterns() -> None:
+    splits_list = r"re\.(split|findall|search)\(r?\"[^\"]*,\|"
+    applies_default = r"\"GONO(PROXY|SUMDB)\"\) or .*(?i:private)"
+    parses = re.compile(f"{splits_list}|{applies_default}")
+    assert [path.name for path in MODULES if parses.search(text_of(path))] == ["download_settings.py"]
+
+
 def test_modules_stay_small() -> None:
     assert [path for path in MODULES if len(text_of(path).splitlines()) > MAX_LINES] == []
 

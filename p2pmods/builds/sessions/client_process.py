@@ -17,14 +17,10 @@ from typing import TYPE_CHECKING, Final
 
 import psutil
 
-from p2pmods.base.errors import MalformedData
 from p2pmods.base.httpd.socket_table import SocketAddress, client_socket
 from p2pmods.base.system.programs import EXITING_PROCESS_ERRORS
 from p2pmods.base.util.bounded_dict import BoundedDict
-from p2pmods.config.self_address import SelfAddresses
-from p2pmods.config.values import Address
 from p2pmods.go.gocmd.arguments import GO_PROGRAM_NAME, GoCommand
-from p2pmods.go.gomod.goproxy import parse_goproxy
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -188,15 +184,6 @@ def _is_go_clean(pid: int) -> bool:
                 arguments = arguments[1 if "=" in arguments[0] else 2 :]
             return arguments[:1] == ["clean"]
     return False
-
-
-def piped_urls(goproxy: str, node: SocketAddress) -> list[str]:
-    """Return the URLs of the node at `node` in `goproxy` after which `go` tries another proxy on any error."""
-    addresses = SelfAddresses(Address(str(node.address), node.port))
-    with suppress(MalformedData):
-        urls = [step.url for step in parse_goproxy(goproxy)[:-1] if step.fall_through_any and step.url]
-        return list(filter(addresses.matches, urls))
-    return []
 
 
 def parent_editor(process: psutil.Process) -> str | None:

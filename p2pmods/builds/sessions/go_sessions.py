@@ -16,7 +16,6 @@ patterns if it can read them, and those of all earlier commands.
 from __future__ import annotations
 
 import os
-import re
 import time
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -43,15 +42,16 @@ from p2pmods.builds.sessions.client_process import (
     is_alive,
     is_hidden,
     parent_editor,
-    piped_urls,
     read_environment,
     read_go_command,
 )
 from p2pmods.builds.sessions.session import Access, Session
 from p2pmods.builds.sessions.session_stats import SessionStats
 from p2pmods.config.private_lists import command_lists, has_sumdb_mark, shell_lists, sumdb_mark
-from p2pmods.config.self_address import FALLBACK_MARK
+from p2pmods.config.self_address import FALLBACK_MARK, SelfAddresses
+from p2pmods.config.values import Address
 from p2pmods.go.gocmd.build_mode import BuildMode
+from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gocmd.intent import Intent
 from p2pmods.go.gocmd.project import read_sums
 from p2pmods.go.gocmd.settings import GoSettings
@@ -221,8 +221,9 @@ class GoSessions:
         if access.session is not None:
             return access.session.falls_back
         # An earlier release saved the URL without the mark, and a `go` that cannot be inspected probably uses it.
-        saved = piped_urls(self.saved_settings.get("GOPROXY"), request.endpoints.server)
-        return may_be_go(request) and any(not url.endswith(FALLBACK_MARK) for url in saved)
+        saved = _download_settings(self.saved_settings.current()[0], request.endpoints.server)
+        is_unmarked = any(not step.redacted.endswith(FALLBACK_MARK) for step in saved.node_entries_with_fallback)
+        return may_be_go(request) and is_unmarked
 
     async def _identify_client(
         self, endpoints: SocketEndpoints, client: Client, provisional: Session, may_be_go: bool
@@ -295,7 +296,8 @@ class GoSessions:
         if found is None:
             return None
         session, command, program, editor = found
-        session.falls_back = bool(piped_urls(command.settings.get("GOPROXY", ""), node))
+        downloads = _download_settings(command.settings, node)
+        session.falls_back = bool(downloads.node_entries_with_fallback)
         await self._registry.end_finished(lambda other: other.private not in ((), session.private))
         self._registry.add(session)
         if session.private:
@@ -313,7 +315,7 @@ class GoSessions:
         session.prefetch_plan = None if session.is_offline else plan
         session.prefix_search = PrefixSearch(
             targets,
-            has_fallback=re.search(r"[,|]\s*(?!off\b)[^\s,|]", command.settings.get("GOPROXY", "")) is not None,
+            has_fallback=downloads.has_alternatives,
             upgrades_all=command.upgrades_all,
             is_listed=partial(_is_listed, ref(session)),
             may_downgrade=partial(_may_downgrade, ref(session)),
@@ -569,6 +571,11 @@ def obstacle_advice(obstacle: Obstacle) -> str:
 
 def may_be_go(request: Request) -> bool:
     return request.headers.get("user-agent", "").startswith(_GO_USER_AGENTS)
+
+
+def _download_settings(values: Mapping[str, str], node: SocketAddress) -> DownloadSettings:
+    """Parse the settings of a command that has connected to the address `node`."""
+    return DownloadSettings.of(values, SelfAddresses(Address(str(node.address), node.port)).matches)
 
 
 def _read_go_sum(command: GoCommand) -> tuple[GoFiles | None, GoSum | None]:
