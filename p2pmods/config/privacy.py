@@ -323,6 +323,10 @@ class Privacy:
         client_lists = chain(_decision_for(path).project_lists, self._client_lists_for(path))
         return not self._hides(client_lists, path) and not self.shared.is_proposed(path)
 
+    def may_guess(self, path: str) -> bool:
+        """Like `may_prefetch`, but leave out a path that only other settings than the command's have protected."""
+        return self.may_prefetch(path) if self._skips_sumdb(_decision_for(path)) else self.may_tell_peers(path)
+
     def may_ask_proxy(self, path: str) -> bool:
         """Return whether `path` may be sent to the proxies in GOPROXY."""
         return self.route(path).uses_proxies

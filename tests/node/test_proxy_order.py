@@ -15,6 +15,7 @@ from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults
 from tests.builds.projects.samples import add_project, project_files, wait_summary, write_files
+from tests.go_commands import go
 from tests.polling import wait_until
 from tests.seeds import seeds
 from tests.world import WIDGET
@@ -99,6 +100,39 @@ async def test_a_project_keeps_its_list_after_a_restart(world):
             await wait_summary(node, lambda summary: summary["ready"] == 1)
             await node.control("POST", "prove", {"modules": [str(PAYROLL)]})
         assert (has_heard(company, PAYROLL), has_heard(world.upstream, PAYROLL)) == (True, False)
+
+
+@pytest.mark.go
+@pytest.mark.limits(projects=ProjectLimits(poll_interval=0.05))
+async def test_a_download_without_the_makefile_leaves_the_project_its_list(world):
+    names = "example.org/second", "hidden.example/ledger", "example.org/third"
+    modules = [
+        world.publish(PAYROLL),
+        world.publish(),
+        *(world.publish(ModuleVersion(name, "v1.0.0")) for name in names),
+    ]
+    first, second, pulled = (project_files(world, *modules[:count]) for count in (2, 3, 5))
+    async with proxies(1) as [company], world.node(replicate="auto") as node:
+        move(world, PAYROLL, [company])
+        move(world, modules[3], [company])
+        directory = write_files(world.directory / "shop", first)
+        await go(node, directory, "mod download", GOPROXY=f"{company.url},{node.node.url}")
+        await wait_summary(node, lambda summary: summary["ready"] == 1)
+        await go(node, write_files(directory, second), "mod download")
+        write_files(directory, pulled)
+        await wait_until(lambda: world.request_count("third/@v/v1.0.0.zip"))
+        await wait_summary(node, lambda summary: summary["ready"] == 1)
+    assert not [path for path in world.upstream.requests if "hidden.example" in path]
+
+
+async def test_a_project_whose_proxy_needs_a_password_is_reported(world):
+    async with proxies(1) as [company], world.node(replicate="auto") as node:
+        login = company.url.replace("://", "://me:hunter2@")
+        await add_project(world, node, world.publish(PAYROLL), goproxy=f"{login}|{node.node.url}")
+        assert [project["withheld"] for project in (await node.control("GET", "projects"))["projects"]] == [1]
+    assert not [
+        file for file in node.node.config.data.iterdir() if file.is_file() and b"hunter2" in file.read_bytes()
+    ]
 
 
 @pytest.mark.parametrize("url", ["https://me:secret@b.example", "https://b.example/go?key=secret"])

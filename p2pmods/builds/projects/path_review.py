@@ -6,7 +6,8 @@ open-source project needs no confirmation if all of its modules on this machine 
 
 Even a download may lack the patterns, if a Makefile has already fetched the private modules. So a module without
 evidence is a *suspect* if it got here without the node and has no open-source license, or if `go` has cloned it. A
-suspect keeps a download from confirming, and stays doubtful. The user can vouch for it, unless it was cloned.
+suspect keeps a download from confirming, and stays doubtful. The user can vouch for it, unless it was cloned. A
+proxy before the node in GOPROXY explains a missing license, so such a module only stays unchecked.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from p2pmods.base.errors import MalformedData
 from p2pmods.base.system.files import read_regular
 from p2pmods.builds.projects.known_caches import caches_of
 from p2pmods.builds.projects.licenses import is_open_source, unlicensed_in_vendor
-from p2pmods.config.private_lists import has_sumdb_mark
+from p2pmods.config.private_lists import has_sumdb_mark, orders_of
 from p2pmods.go.gomod.info import MAX_INFO, parse_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 
@@ -69,20 +70,32 @@ class PathReview:
         copies = self._copies([known] if known else [])
         candidates = {path for path in paths if not self._public.is_obvious(path)}
         suspects = self._unlicensed(candidates, copies, unlicensed_in_vendor(project))
+        explained = set[str]()
+        if has_downloaded and self._privacy.has_earlier_proxy(private):
+            explained, suspects = suspects, set()
         suspects |= set(filter(copies.is_cloned, candidates)) | self._once_cloned(candidates, private)
         if suspects := self._public.without_evidence(suspects):
             is_confirmed = known is not None and known.is_confirmed
             self._privacy.withhold(self._unknown(suspects if is_confirmed else candidates))
         elif has_downloaded:
+            self._privacy.remember_unchecked(explained)
             self._privacy.vouch(paths)
             if known is not None:
-                self._projects.confirm(known.directory, private)
+                self._confirm(known, private, private)
 
-    def record_get(self, directory: str, paths: Iterable[str]) -> None:
+    def record_get(self, directory: str, paths: Iterable[str], private: Sequence[PrivateLists]) -> None:
         """Confirm the settings with which `p2pmods get` has just used a project, whose go.sum has `paths`."""
         if (known := self._projects.find(directory)) is not None:
             self._privacy.vouch(self._without_cloned(self._unknown(set(paths)), self._copies([known])))
-            self._projects.confirm(known.directory, known.settings.private)
+            self._confirm(known, known.settings.private, private)
+
+    def _confirm(
+        self, known: KnownProject, patterns: Sequence[PrivateLists], command: Sequence[PrivateLists]
+    ) -> None:
+        """A `command` with the saved GOPROXY leaves the project its own list, which only a Makefile may set."""
+        has_own_order = any(not order.is_saved for order in orders_of(command))
+        marks = [lists for lists in (command if has_own_order else known.confirmed_private) if lists.order]
+        self._projects.confirm(known.directory, [*(lists for lists in patterns if not lists.order), *marks])
 
     def _review_projects(self) -> None:
         projects = self._projects.all()

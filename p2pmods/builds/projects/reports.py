@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.last_copies import LastCopies
     from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.builds.projects.used_files import UsedFiles
+    from p2pmods.config.private_lists import PrivateLists
     from p2pmods.go.gocmd.build_mode import BuildMode
     from p2pmods.go.gomod.module import FileKey, ModuleVersion
     from p2pmods.proxy.fetch.cache_contents import LocalFiles
@@ -73,6 +74,7 @@ class ProjectReports:
     team: TeamProjects | None  # None unless the node replicates with teams
     replication: Callable[[], ReplicationReport | None]
     is_withheld: Callable[[str], bool] = field(kw_only=True)  # whether background work leaves a path alone
+    is_unfollowable: Callable[[Iterable[PrivateLists]], bool] = field(kw_only=True)  # see `Privacy`
     _visitor: DirectoryVisitor = field(default_factory=lambda: DirectoryVisitor(RESTING_TIMEOUT), init=False)
 
     def report(self, proxies: str = "") -> ProjectsReport:
@@ -213,7 +215,11 @@ class ProjectReports:
         counts = {}
         for project in projects:
             on_branches = paths[id(project.rest)] - paths[id(project.committed.old)]
-            counts[project.directory] = len(on_branches.union(paths[id(project.listed)], paths[id(project.fetched)]))
+            withheld = on_branches.union(paths[id(project.listed)], paths[id(project.fetched)])
+            if self.is_unfollowable(project.settings.private):
+                needs = {*project.build, *project.fetched}
+                withheld.update(need.path for need in needs.difference(self.inventory.find(needs)))
+            counts[project.directory] = len(withheld)
         return counts
 
     def _find_absent(self, keys: Mapping[Need, FileKey]) -> set[Need]:

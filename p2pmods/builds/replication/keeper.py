@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections import deque
+from collections import defaultdict, deque
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.replication.gate import CopyGate
     from p2pmods.builds.replication.teammates import Teammates
     from p2pmods.config.privacy import Privacy, PrivacyDecision
+    from p2pmods.config.private_lists import PrivateLists
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.proxy.fetch.fetcher import Fetcher
     from p2pmods.proxy.ingest.prover import Prover
@@ -274,7 +275,7 @@ class Keeper:
         required = set[Need]()
         kept: dict[Need, KeptFile] = {}
         seen: dict[object, set[Need]] = {}  # by the private patterns; projects have most files in common
-        for project in distinct(map(_without_glance, self._projects.all())):
+        for project in distinct(map(_without_glance, self._with_repository_orders())):
             known = seen.setdefault(project.settings.private, set())
             needs = set(project.needs(self._projects.platforms)) - known
             known |= needs
@@ -293,6 +294,18 @@ class Keeper:
             own.setdefault(need.key, _Missing("", True, decision, Demand.KEPT_FOR_TEAM))
         extras = {key: item for key, item in self._find_missing_extras(kept).items() if key not in own}
         return self._without_withheld(own | extras)
+
+    def _with_repository_orders(self) -> Iterator[KnownProject]:
+        """Yield the projects. One without its own GOPROXY list, such as a new worktree, gets its repository's."""
+        marks: dict[str, set[PrivateLists]] = defaultdict(set)
+        for project in self._projects.known():
+            marks[project.repository].update(lists for lists in project.settings.private if lists.order)
+        for project in self._projects.all():
+            own, shared = project.settings.private, marks[project.repository]
+            if shared and shared.isdisjoint(own):
+                yield replace(project, settings=replace(project.settings, private=(*own, *shared)))
+            else:
+                yield project
 
     def _without_withheld(self, missing: dict[FileKey, _Missing]) -> dict[FileKey, _Missing]:
         """Leave out the files of doubtful paths, unless they can be linked. Blocks."""

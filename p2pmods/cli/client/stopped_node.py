@@ -155,6 +155,7 @@ class _DirectoryState:
                 None,
                 lambda: None,
                 is_withheld=lambda path: privacy is not None and privacy.is_doubtful(path),
+                is_unfollowable=lambda lists: privacy is not None and privacy.is_unfollowable(lists),
             ),
             privacy=privacy,
             has_sumdb=config is not None and config.sumdb is not None,

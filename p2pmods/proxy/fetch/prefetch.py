@@ -262,7 +262,7 @@ class Prefetcher:
     async def _prefetch(self, plan: PrefetchPlan, job: Job) -> None:
         """Raises Unresponsive and StoreError."""
         path = path_of(job)
-        is_allowed = plan.may_name(path) and self._privacy.may_prefetch(path) and not is_toolchain(path)
+        is_allowed = plan.may_name(path) and self._privacy.may_guess(path) and not is_toolchain(path)
         if plan.is_stopped or job in plan.requested or not is_allowed:
             plan.refund(job)
         elif isinstance(job, Versions):
