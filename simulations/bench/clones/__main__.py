@@ -67,17 +67,19 @@ def _run(workspace: Workspace, options: argparse.Namespace) -> None:
     clones = [Clone.at(path) for path in options.clones]
     proxy = users_proxy(workspace.go, os.environ, options.upstream)
     mirror = GrowingMirror(workspace, proxy, options.cache / "clones")
-    progress("running new commands on the control")
-    commands = _working_online(mirror, (command for clone in clones for command in outage_commands(clone)))
-    downloads = _working_online(mirror, map(download_command, clones))
-    progress("filling the mirror")
-    mirror.fill(clones)
+    with mirror.locked():
+        progress("running new commands on the control")
+        commands = _working_online(mirror, (command for clone in clones for command in outage_commands(clone)))
+        downloads = _working_online(mirror, map(download_command, clones))
+        progress("filling the mirror")
+        mirror.fill(clones)
     scenario = Scenario(clones, commands, downloads, mirror.modules, proxy.gosumdb)
     checkouts = {NODE: ROOT, OTHER: options.other}
     outcomes = {side: measure(workspace, scenario, side, checkouts.get(side), options.logs) for side in options.only}
     print(format_outcomes(outcomes), end="\n\n", flush=True)
     not_found = {path for outcome in outcomes.values() for path in outcome.traffic.not_found}
-    gaps = mirror.fill_gaps(not_found)
+    with mirror.locked():
+        gaps = mirror.fill_gaps(not_found)
     unavailable = sorted(path for path in not_found.difference(gaps) if path.endswith(".zip"))
     print(format_list("Requested zips that the real upstream did not serve either", unavailable), end="\n\n")
     print(format_list("Requests that failed only because the mirror lacked the file", gaps))

@@ -11,6 +11,7 @@ import re
 import shutil
 import subprocess
 import tempfile
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -46,6 +47,16 @@ class GrowingMirror(CacheFiller):
     @property
     def modules(self) -> Path:
         return self._files
+
+    @contextmanager
+    def locked(self) -> Iterator[None]:
+        """Keep other runs from filling the mirror during this block."""
+        import fcntl  # Windows lacks it.
+
+        with self._state_file.with_suffix(".lock").open("w") as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            self._load()
+            yield
 
     def control(self, command: Command) -> tuple[Command, list[str]]:
         """Return the command with only those lines that work online, and the errors of the others."""
@@ -168,7 +179,6 @@ class GrowingMirror(CacheFiller):
             self._tried.update(state["tried"])
 
     def _save(self) -> None:
-        self._load()  # Another run may have added to it.
         self._state_file.write_text(json.dumps({"errors": self._errors, "tried": sorted(self._tried)}, indent=1))
 
 
