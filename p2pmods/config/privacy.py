@@ -64,7 +64,7 @@ from p2pmods.config.proxy_order import OFF, UPSTREAM, ProxyOrder, Steps, before_
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import subtract_patterns
-from p2pmods.config.unchecked_paths import DOUBTFUL_FILE_NAME, UncheckedPaths
+from p2pmods.config.unchecked_paths import CLONED_FILE_NAME, DOUBTFUL_FILE_NAME, UncheckedPaths
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.go.gomod.patterns import Patterns
 
@@ -190,6 +190,7 @@ class Privacy:
         self._follows_gosumdb = config.origins["sumdb"].startswith(("go env", "default"))
         self.unchecked = UncheckedPaths(config.data)
         self.doubtful = UncheckedPaths(config.data, DOUBTFUL_FILE_NAME)
+        self._cloned = UncheckedPaths(config.data, CLONED_FILE_NAME)
         self._vouched: set[str] = set()
         self._file = config.data / FILE_NAME
         self._remembered: tuple[PrivateLists, ...] = (EVERYTHING,)  # the lists of all commands seen so far
@@ -448,16 +449,26 @@ class Privacy:
 
     def is_doubtful(self, path: str) -> bool:
         """Return whether `path` may be private although no pattern says so. A command's own request has no doubt."""
-        if not self.doubtful.matches(path) or self.is_vouched(path) or _decision_for(path).command_lists is not None:
+        has_doubt = self.is_cloned(path) or (self.doubtful.matches(path) and not self.is_vouched(path))
+        if not has_doubt or _decision_for(path).command_lists is not None:
             return False
         return not self.is_named(path) and not self._is_known_to_sumdb(path)
+
+    def is_cloned(self, path: str) -> bool:
+        """Return whether `go` has cloned `path` by itself, and nothing has shown since that it is public."""
+        return self._cloned.matches(path) and self.unchecked.matches(path) and not self._is_known_to_sumdb(path)
+
+    def remember_cloned(self, paths: set[str]) -> None:
+        """Keep paths doubtful and unchecked even if someone vouches for them, or deletes their clones. Blocks."""
+        self._cloned.add(paths)
+        self.remember_unchecked(paths)
 
     def is_named(self, path: str) -> bool:
         """Return whether a pattern decides about `path`. An earlier command's `*` says nothing about it."""
         return self._hides((lists.narrowed() for lists in self._client_lists_for(path)), path)
 
     def is_vouched(self, path: str) -> bool:
-        return path in self._vouched
+        return path in self._vouched and not self.is_cloned(path)
 
     def vouch(self, paths: Iterable[str]) -> None:
         """End the doubt about paths that a request or trusted settings treat as public. Patterns still apply."""
@@ -540,7 +551,8 @@ class Privacy:
         """Return the status report: effective patterns, patterns only from clients, and invalid Go patterns."""
         readings, node_lists, upstream, *_ = self._current()
         problems = list(go_env_problems(readings[0])) if self._from_go else []
-        problems += [str(damage) for damage in (self._damage, self.unchecked.damage, self.doubtful.damage) if damage]
+        damages = self._damage, self.unchecked.damage, self.doubtful.damage, self._cloned.damage
+        problems += [str(damage) for damage in damages if damage]
         if not upstream.is_trusted and subtract_patterns(node_lists[0].private, node_lists[0].no_proxy):
             problems.append(str(self._upstream.distrust_problem()))
         remembered = dict.fromkeys(str(lists.private) for lists in self._remembered)

@@ -4,7 +4,8 @@ With `go` alone the checksum database never learns of such a path, not even from
 hashes in go.sum. The setting names no pattern, so the node remembers the paths themselves. All other modules are
 verified and shared as before. The same goes for a path that `go` has cloned although no known pattern matches it.
 
-A second set, in DATA/doubtful.json, has the paths that background work must not send to a proxy either.
+Two more sets, in DATA/doubtful.json and DATA/cloned.json, have the paths that background work must not send to a
+proxy either.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 
 FILE_NAME: Final = "unchecked.json"
 DOUBTFUL_FILE_NAME: Final = "doubtful.json"
+CLONED_FILE_NAME: Final = "cloned.json"
 MAX_FILE_SIZE: Final = 64 << 20  # bytes
 MAX_PATHS: Final = 100_000  # beyond this, every path counts as unchecked
 _ALL: Final = frozenset("*")

@@ -25,6 +25,7 @@ from p2pmods.builds.projects.licenses import is_open_source, unlicensed_in_vendo
 from p2pmods.config.private_lists import has_sumdb_mark, orders_of
 from p2pmods.go.gomod.info import MAX_INFO, parse_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -45,6 +46,7 @@ class PathReview:
     def __init__(
         self, projects: Projects, privacy: Privacy, public: PublicPaths, store: Store, default_cache: Path | None
     ) -> None:
+        self.unrouted: frozenset[str] = frozenset()  # see `review_routes`
         self._projects = projects
         self._privacy = privacy
         self._public = public
@@ -62,6 +64,38 @@ class PathReview:
                 self._reviewed = state
             self._privacy.withhold(self._unknown(set(others)))
 
+    def review_routes(self, missing: Iterable[str]) -> None:
+        """Set `unrouted` to those `missing` paths that are private, and that would go to a proxy on a guess.
+
+        GONOSUMDB alone leaves a path to GOPROXY, whose real value may be in a Makefile that the node has not seen.
+        """
+        privacy = self._privacy
+        paths = {path for path in set(missing) if not privacy.counts_as_public(path) and privacy.may_ask_proxy(path)}
+        paths = self._public.without_evidence(paths)
+        repositories: dict[str, list[KnownProject]] = defaultdict(list)
+        for project in self._projects.all() if paths else ():
+            repositories[project.repository].append(project)
+        unrouted = set[str]()
+        for projects in repositories.values():
+            lists = {id(needs): needs for project in projects for needs in project.lists.values()}
+            needed = {need.path for needs in lists.values() for need in needs}
+            if not paths.isdisjoint(needed) and not self._has_known_proxy(projects, needed):
+                unrouted |= paths & needed
+        self.unrouted = frozenset(unrouted)
+
+    def _has_known_proxy(self, projects: Sequence[KnownProject], paths: set[str]) -> bool:
+        """Return whether the user, GOPROXY or a download has shown where a repository's private modules are."""
+        if any(item.is_added or self._privacy.has_earlier_proxy(item.settings.private) for item in projects):
+            return True
+        private = (path for path in paths if not self._privacy.counts_as_public(path))
+        modules = (ModuleVersion(path, item.version) for path in private for item in self._store.versions(path))
+        rows = (self._store.file_rows.get(FileKey(module, FileKind.ZIP), is_scan=True) for module in modules)
+        return any(row is not None and row.source.kind is SourceKind.UPSTREAM for row in rows)
+
+    def is_withheld(self, path: str) -> bool:
+        """Return whether background work must not download `path`."""
+        return path in self.unrouted or self._privacy.is_doubtful(path)
+
     def record_command(self, project: Project, private: Sequence[PrivateLists], *, has_downloaded: bool) -> None:
         """Confirm the settings of a `go` command that `has_downloaded`, or withhold what they cannot account for."""
         known = self._projects.find(str(project.files.directory))
@@ -73,7 +107,7 @@ class PathReview:
         explained = set[str]()
         if has_downloaded and self._privacy.has_earlier_proxy(private):
             explained, suspects = suspects, set()
-        suspects |= set(filter(copies.is_cloned, candidates)) | self._once_cloned(candidates, private)
+        suspects |= self._cloned(candidates, copies)
         if suspects := self._public.without_evidence(suspects):
             is_confirmed = known is not None and known.is_confirmed
             self._privacy.withhold(self._unknown(suspects if is_confirmed else candidates))
@@ -86,8 +120,11 @@ class PathReview:
     def record_get(self, directory: str, paths: Iterable[str], private: Sequence[PrivateLists]) -> None:
         """Confirm the settings with which `p2pmods get` has just used a project, whose go.sum has `paths`."""
         if (known := self._projects.find(directory)) is not None:
-            self._privacy.vouch(self._without_cloned(self._unknown(set(paths)), self._copies([known])))
-            self._confirm(known, known.settings.private, private)
+            unknown = self._unknown({path for path in paths if not any(lists.hides(path) for lists in private)})
+            trusted = self._without_cloned(unknown, self._copies([known]))
+            self._privacy.vouch(trusted)
+            if trusted == unknown:  # A clone that no pattern explains shows that these are not the real settings.
+                self._confirm(known, known.settings.private, private)
 
     def _confirm(
         self, known: KnownProject, patterns: Sequence[PrivateLists], command: Sequence[PrivateLists]
@@ -127,7 +164,6 @@ class PathReview:
     ) -> set[str]:
         """Return those of `paths` that these projects of one repository show to be public."""
         candidates = self._without_cloned(paths, copies)
-        candidates -= self._once_cloned(candidates, projects[0].settings.private)
         if not candidates or any(project.is_added for project in projects):
             return candidates
         if not is_confirmed and not all(project.licenses.is_open_source for project in projects):
@@ -143,15 +179,12 @@ class PathReview:
 
     def _without_cloned(self, paths: set[str], copies: _Copies) -> set[str]:
         """Return the paths that `go` has not cloned. Only the checksum database's evidence releases the others."""
-        cloned = set(filter(copies.is_cloned, paths))
-        self._privacy.remember_unchecked(cloned)
+        cloned = self._cloned(paths, copies)
+        self._privacy.remember_cloned(cloned)
         return paths - cloned
 
-    def _once_cloned(self, paths: set[str], private: Sequence[PrivateLists]) -> set[str]:
-        """Return the paths that an earlier review found cloned. With GOSUMDB=off, all paths look like that."""
-        if has_sumdb_mark(private):
-            return set()
-        return set(filter(self._privacy.doubtful.matches, filter(self._privacy.unchecked.matches, paths)))
+    def _cloned(self, paths: set[str], copies: _Copies) -> set[str]:
+        return {path for path in paths if self._privacy.is_cloned(path) or copies.is_cloned(path)}
 
     def _unlicensed(self, paths: set[str], copies: _Copies, vendored: frozenset[str]) -> set[str]:
         def is_suspect(path: str) -> bool:

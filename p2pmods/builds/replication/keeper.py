@@ -73,7 +73,7 @@ class _Missing:
     is_required: bool
     privacy: PrivacyDecision = field(compare=False)
     demand: Demand = Demand.OWN
-    is_doubtful: bool = False
+    is_withheld: bool = False  # a change resets its attempts
 
 
 @dataclass(frozen=True, slots=True)
@@ -312,8 +312,12 @@ class Keeper:
         self._review.update(key.module.path for key, item in missing.items() if item.demand is Demand.USED)
         doubtful = {key for key in missing if self._privacy.is_doubtful(key.module.path)}
         held = self._fetcher.local_files.filter_held(list(doubtful)) if doubtful else set()
-        linked = {key: replace(missing[key], is_doubtful=True) for key in held}
-        return {key: item for key, item in missing.items() if key not in doubtful} | linked
+        self._review.review_routes(key.module.path for key in missing)
+        return {
+            key: replace(item, is_withheld=self._review.is_withheld(key.module.path))
+            for key, item in missing.items()
+            if key in held or key not in doubtful
+        }
 
     def _allowed(self, project: KnownProject, needs: Iterable[Need]) -> dict[Need, PrivacyDecision]:
         """Return those of a project's `needs` that may be requested, with the zips last."""
@@ -374,7 +378,11 @@ class Keeper:
             return
         is_doubtful = self._privacy.is_doubtful(key.module.path)
         request = FetchRequest(
-            key, item.h1 or None, cached_only=is_doubtful, purpose=FetchPurpose.BACKGROUND, privacy=privacy
+            key,
+            item.h1 or None,
+            cached_only=is_doubtful or item.is_withheld,
+            purpose=FetchPurpose.BACKGROUND,
+            privacy=privacy,
         )
         is_temporary = True
         is_unlisted = demand is Demand.REPOSITORY and self._teammates.is_unlisted(key)

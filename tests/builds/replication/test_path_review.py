@@ -83,3 +83,13 @@ async def test_download_confirms_only_settings_that_explain_the_cache(world, clu
     await node.wait_proven()
     assert (world.request_count(SECRET.path), bool(world.request_count(GADGET.path))) == (0, bool(patterns))
     assert any(lists.hides(SECRET.path) for lists in projects.find(str(shop)).settings.private) == bool(patterns)
+
+
+async def test_private_path_goes_only_to_a_proxy_that_has_served_one(world, cluster):
+    other = world.publish(ModuleVersion("corp.example/other", "v1.0.0"))
+    node = await cluster.start("ann", replicate="own", private="corp.example", no_proxy="", no_sumdb="corp.example")
+    await add_project(world, node, world.publish(SECRET), other, world.publish(WELL_KNOWN), action="use")
+    await wait_kept(node, WELL_KNOWN)
+    assert (world.request_count("corp.example"), (await node.status())["projects"]["withheld"]) == (0, 1)
+    await node.file(other, "zip")
+    await wait_until(lambda: has(node, SECRET))

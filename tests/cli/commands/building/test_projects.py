@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from p2pmods.config.joined_swarms import format_invite
+from p2pmods.store.module_cache import ModuleCache
 from simulations.virtual.git_repos import GitHost
 from tests.builds.projects.samples import write_files
 from tests.cli.commands.machines import SECRET, TEAM
@@ -184,6 +185,9 @@ async def test_teammate_builds_after_the_author_and_the_upstream_are_gone(machin
     project = sandbox.project(COLOR)
     imports = "".join(f'import _ "{module.path}"\n' for module in (COLOR, NEWER, SECRET))
     await shell(ann, "go mod download", project)  # She has used this module since before p2pmods.
+    unpacked = ModuleCache(ann.home / "mod").unpacked(COLOR)
+    unpacked.chmod(0o755)
+    (unpacked / "LICENSE").write_text("Apache License")  # Otherwise it might be private.
     command = (await ann.set_up("init", "office", "--private", SECRET.path)).splitlines()[-1]
     await bob.set_up("join", command)
     (project / "app.go").write_text(
