@@ -111,11 +111,15 @@ class UpstreamChooser:
             return ProxyOrder((*before, *after), after)
         return ProxyOrder((*before, UPSTREAM, *(after if _urls(after) else ())))
 
+    def is_default(self, step: ProxyStep) -> bool:
+        """Return whether `step` is Go's default proxy, which is public."""
+        return step.redacted.rstrip("/") in _urls(self._read(self._first.default_goproxy).proxies)
+
     def _is_replaced(self, goproxy: str, steps: Steps) -> bool:
         """Return whether the upstream was chosen to stand for a list that omits the node."""
         is_as_started = goproxy == self._first.get("GOPROXY")
         if self._is_explicit:
-            return is_as_started or goproxy == self._first.default_goproxy or not _urls(steps)
+            return is_as_started or self.is_default(steps[0]) or not _urls(steps)
         return is_as_started and self._record is None
 
     def _without_loops(self, steps: Steps, upstream: Steps) -> Steps:
@@ -141,10 +145,10 @@ class UpstreamChooser:
 
         Go's default proxy is public, so what `go` sends there is no secret from the user's own choice of upstream.
         """
-        allowed, default = _urls(named), _urls(self._read(self._first.default_goproxy).proxies)
+        allowed = _urls(named)
         if not allowed:
             return not named or self._is_explicit or not _urls(steps)
-        return named[0].redacted.rstrip("/") in default or _urls(steps) == allowed[: len(_urls(steps))]
+        return self.is_default(named[0]) or _urls(steps) == allowed[: len(_urls(steps))]
 
     def _recorded(self) -> str:
         """Return the user's GOPROXY before the setup. For an explicit upstream, Go's default does not count."""

@@ -573,8 +573,9 @@ class Privacy:
         return None if answers == without else answers
 
     def _skips_sumdb(self, decision: PrivacyDecision) -> bool:
-        has_earlier_proxy = bool(decision.proxies and before_upstream(decision.proxies, self.upstream()))
-        return has_earlier_proxy or self._is_sumdb_off(decision)
+        earlier = before_upstream(decision.proxies, self.upstream()) if decision.proxies else ()
+        may_be_private = bool(earlier) and not self._upstream.is_default(earlier[0])
+        return may_be_private or self._is_sumdb_off(decision)
 
     def _is_sumdb_off(self, decision: PrivacyDecision) -> bool:
         if decision.is_sumdb_off is not None:
