@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 MAX_LICENSE_SIZE: Final = 256 << 10  # bytes
 _LICENSE_NAME: Final = re.compile(r"(?i)(un)?licen[cs]e|copying")
+_README_LICENSE: Final = re.compile(rb"(?im)^#+ licen[cs]e\s+(MIT|BSD|Apache)\b")  # Some modules have no other.
 _WITH_PACKAGE: Final = re.compile(r"^# (\S+) .*\n(?:##.*\n)?[^#\s]", re.MULTILINE)  # in modules.txt
 _OPEN_SOURCE_PHRASES: Final = (
     b"apache license",
@@ -49,6 +50,9 @@ def is_open_source(directory: Path) -> bool:
     """Return whether the directory has an open-source license. Blocks."""
     with suppress(OSError, UserError):
         for file in directory.iterdir():
+            is_readme = file.name == "README.md" and file.is_file() and file.stat().st_size <= MAX_LICENSE_SIZE
+            if is_readme and _README_LICENSE.search(read_bounded(file, MAX_LICENSE_SIZE)):
+                return True
             if _LICENSE_NAME.match(file.name) and file.is_file():
                 text = b" ".join(read_bounded(file, MAX_LICENSE_SIZE).lower().split())
                 if any(phrase in text for phrase in _OPEN_SOURCE_PHRASES):
