@@ -96,6 +96,17 @@ class PathReview:
         """Return whether background work must not download `path`."""
         return path in self.unrouted or self._privacy.is_doubtful(path)
 
+    def keep_private(self, directory: str, paths: Iterable[str], private: Sequence[PrivateLists]) -> None:
+        """Treat as cloned those `paths` of a command that its project calls private, although its patterns do not.
+
+        Its request would otherwise make them public, just because the user has once bypassed the Makefile.
+        """
+        known = self._projects.find(directory)
+        if known is not None and (patterns := [lists.narrowed().no_sumdb for lists in known.settings.private]):
+            is_hidden = self._privacy.private_for_client(private).matches
+            named = {path for path in set(paths) if any(item.matches(path) for item in patterns)}
+            self._privacy.remember_cloned({path for path in named if not is_hidden(path)})
+
     def record_command(self, project: Project, private: Sequence[PrivateLists], *, has_downloaded: bool) -> None:
         """Confirm the settings of a `go` command that `has_downloaded`, or withhold what they cannot account for."""
         known = self._projects.find(str(project.files.directory))
@@ -119,6 +130,8 @@ class PathReview:
 
     def record_get(self, directory: str, paths: Iterable[str], private: Sequence[PrivateLists]) -> None:
         """Confirm the settings with which `p2pmods get` has just used a project, whose go.sum has `paths`."""
+        paths = set(paths)
+        self.keep_private(directory, paths, private)
         if (known := self._projects.find(directory)) is not None:
             unknown = self._unknown({path for path in paths if not any(lists.hides(path) for lists in private)})
             trusted = self._without_cloned(unknown, self._copies([known]))

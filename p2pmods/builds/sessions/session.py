@@ -56,6 +56,7 @@ class Session:
     has_all_pins: bool = False  # `pins` has been read, or there is no go.sum
     origin: str = ""  # the file name of `pins`, for messages and evidence
     directory: str = ""  # the real path of the directory in which an identified `go` command runs
+    project: str = ""  # the directory of the project of a p2pmods command
     location: Location = UNKNOWN
     private: tuple[PrivateLists, ...] = ()  # the private patterns in the command's environment
     has_environment: bool = False  # the node has read the environment of this `go` command

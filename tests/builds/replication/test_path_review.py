@@ -93,3 +93,14 @@ async def test_private_path_goes_only_to_a_proxy_that_has_served_one(world, clus
     assert (world.request_count("corp.example"), (await node.status())["projects"]["withheld"]) == (0, 1)
     await node.file(other, "zip")
     await wait_until(lambda: has(node, SECRET))
+
+
+@pytest.mark.go
+async def test_command_that_lacks_the_projects_pattern_causes_no_lookup(world, cluster):
+    node = await cluster.start("ann", replicate="own")
+    lists = dict.fromkeys(("private", "no_proxy", "no_sumdb"), "corp.example")
+    shop = await add_project(world, node, world.publish(SECRET), world.publish(), private=[lists])
+    await go(node, shop, "mod download")
+    await wait_kept(node, WIDGET)
+    await node.wait_proven()
+    assert world.request_count(f"lookup/{SECRET.path}") == 0

@@ -97,14 +97,20 @@ async def _count_cached(
     files = body.entries("files")
     if (session := node.sessions.session(str(body.get("session")))) is None:
         raise invalid_field("session", "an open session")
+    if session.project:
+        await trio.to_thread.run_sync(node.path_review.keep_private, session.project, _paths(files), session.private)
     await trio.to_thread.run_sync(_record_requests, node, files)
     return session, *await node.file_commands.count_cached_as_served(files, session.accept)
 
 
 def _record_requests(node: NodeServices, files: list[Any]) -> None:
     """Record the module paths as requested by a client, as the module proxy does."""
-    for path in dict.fromkeys(str(item[0]) for item in files if isinstance(item, list) and item):
+    for path in dict.fromkeys(_paths(files)):
         node.privacy.record_request(path)
+
+
+def _paths(files: list[Any]) -> list[str]:
+    return [str(item[0]) for item in files if isinstance(item, list) and item]
 
 
 def _parse_import(body: Body) -> tuple[ImportJob, list[FileKey]]:

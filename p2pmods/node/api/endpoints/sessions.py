@@ -70,6 +70,7 @@ async def _open(node: NodeServices, request: ControlRequest) -> OpenedSession:
         pins,
         str(body.get("origin") or ""),
         private=private,
+        project=str(body.get("project") or ""),
         is_offline=is_offline,
         uses_reserve=body.flag("uses_reserve"),
         client_env=client_env,
