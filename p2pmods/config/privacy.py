@@ -439,7 +439,12 @@ class Privacy:
         """Record that the command being served needs a hash that its go.sum lacks, so that `go` would look it up."""
         decision = _decision_for(path)
         is_sumdb_on = decision.is_sumdb_off is False and not self._skips_sumdb(decision)
-        if is_sumdb_on and self.unchecked.matches(path) and self.may_forward_lookup(path):
+        if (
+            is_sumdb_on
+            and self.unchecked.matches(path)
+            and not self.is_cloned(path)
+            and self.may_forward_lookup(path)
+        ):
             self.unchecked.release([path])
 
     def is_unchecked(self, path: str) -> bool:
@@ -493,6 +498,10 @@ class Privacy:
 
     def record_download(self, path: str) -> None:
         """Record that a proxy has served a file of `path` for the request that the calling task handles."""
+        if _decision_for(path).command_lists is not None and not self._hides(
+            map(PrivateLists.narrowed, self._remembered), path
+        ):
+            self._cloned.release([path])
         if _decision_for(path).command_lists is not None and self.may_tell_peers(path):
             self._record_public(path)
 

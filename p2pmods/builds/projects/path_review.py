@@ -22,6 +22,7 @@ from p2pmods.base.errors import MalformedData
 from p2pmods.base.system.files import read_regular
 from p2pmods.builds.projects.known_caches import caches_of
 from p2pmods.builds.projects.licenses import is_open_source, unlicensed_in_vendor
+from p2pmods.builds.projects.registry import has_proxy
 from p2pmods.config.private_lists import has_sumdb_mark, orders_of
 from p2pmods.go.gomod.info import MAX_INFO, parse_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
@@ -85,12 +86,17 @@ class PathReview:
 
     def _has_known_proxy(self, projects: Sequence[KnownProject], paths: set[str]) -> bool:
         """Return whether the user, GOPROXY or a download has shown where a repository's private modules are."""
-        if any(item.is_added or self._privacy.has_earlier_proxy(item.settings.private) for item in projects):
+        if any(item.is_added and item.is_confirmed for item in projects):
+            return True
+        if any(self._privacy.has_earlier_proxy(item.settings.private) for item in projects):
             return True
         private = (path for path in paths if not self._privacy.counts_as_public(path))
         modules = (ModuleVersion(path, item.version) for path in private for item in self._store.versions(path))
         rows = (self._store.file_rows.get(FileKey(module, FileKind.ZIP), is_scan=True) for module in modules)
         return any(row is not None and row.source.kind is SourceKind.UPSTREAM for row in rows)
+
+    def is_verified(self, path: str) -> bool:
+        return self._store.file_rows.has_proven_mod(path)
 
     def is_withheld(self, path: str) -> bool:
         """Return whether background work must not download `path`."""
@@ -131,20 +137,24 @@ class PathReview:
     def record_get(self, directory: str, paths: Iterable[str], private: Sequence[PrivateLists]) -> None:
         """Confirm the settings with which `p2pmods get` has just used a project, whose go.sum has `paths`."""
         paths = set(paths)
-        self.keep_private(directory, paths, private)
         if (known := self._projects.find(directory)) is not None:
+            self.keep_private(directory, paths.union(need.path for need in (*known.fetched, *known.rest)), private)
+            copies = self._copies([known])
             unknown = self._unknown({path for path in paths if not any(lists.hides(path) for lists in private)})
-            trusted = self._without_cloned(unknown, self._copies([known]))
+            trusted = self._without_cloned(unknown, copies)
             self._privacy.vouch(trusted)
-            if trusted == unknown:  # A clone that no pattern explains shows that these are not the real settings.
+            # A closed-source clone that no pattern explains shows that these are not the real settings.
+            if all(any(copies.licenses(path)) for path in unknown - trusted):
                 self._confirm(known, known.settings.private, private)
 
     def _confirm(
         self, known: KnownProject, patterns: Sequence[PrivateLists], command: Sequence[PrivateLists]
     ) -> None:
         """A `command` with the saved GOPROXY leaves the project its own list, which only a Makefile may set."""
-        has_own_order = any(not order.is_saved for order in orders_of(command))
-        marks = [lists for lists in (command if has_own_order else known.confirmed_private) if lists.order]
+        has_own_order = any(
+            not order.is_saved and (has_proxy(order) or not known.is_confirmed) for order in orders_of(command)
+        )
+        marks = [lists for lists in (command if has_own_order else known.settings.private) if lists.order]
         self._projects.confirm(known.directory, [*(lists for lists in patterns if not lists.order), *marks])
 
     def _review_projects(self) -> None:
@@ -177,7 +187,7 @@ class PathReview:
     ) -> set[str]:
         """Return those of `paths` that these projects of one repository show to be public."""
         candidates = self._without_cloned(paths, copies)
-        if not candidates or any(project.is_added for project in projects):
+        if not candidates or any(project.is_added and project.is_confirmed for project in projects):
             return candidates
         if not is_confirmed and not all(project.licenses.is_open_source for project in projects):
             return set()

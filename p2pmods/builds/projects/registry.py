@@ -28,6 +28,7 @@ from p2pmods.builds.projects.needs import Needs
 from p2pmods.builds.projects.overflow import beyond_limits
 from p2pmods.builds.projects.projects_file import ProjectsFile, Saved
 from p2pmods.config.private_lists import without_goproxy
+from p2pmods.config.proxy_order import UPSTREAM, ProxyOrder
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.protocol.replication.needs import (
     MAX_NEEDS,
@@ -421,8 +422,7 @@ class Projects:
         *,
         must_save: bool = False,
     ) -> None:
-        private = dict.fromkeys((*project.confirmed_private, *without_goproxy(settings.private)))
-        settings = replace(settings, private=tuple(private))
+        settings = replace(settings, private=_lists_after_use(project, without_goproxy(settings.private)))
         old, now = self._projects.get(project.directory), self._clock()
         project = self._with_mode(project, replace(mode or BuildMode(toolchain=settings.toolchain), at=now))
         if needs is not None and len(project.modes) > 1:  # The command knows only its own.
@@ -511,6 +511,23 @@ class Projects:
         else:
             self._is_unsaved = False
             self._has_warned = False
+
+
+def has_proxy(order: ProxyOrder) -> bool:
+    """Return false for a list such as `off` or `direct`, which is usually meant for one command."""
+    return any(step == UPSTREAM or step.url for step in order.whole)
+
+
+def _names_proxy(lists: PrivateLists) -> bool:
+    return lists.order is not None and any(step != UPSTREAM and step.url for step in lists.order.whole)
+
+
+def _lists_after_use(project: KnownProject, command: tuple[PrivateLists, ...]) -> tuple[PrivateLists, ...]:
+    """Add to a command's lists the confirmed ones, and a Makefile's proxies unless it names its own."""
+    if project.is_confirmed:
+        command = tuple(lists for lists in command if lists.order is None or has_proxy(lists.order))
+    earlier = () if any(map(_names_proxy, command)) else filter(_names_proxy, project.settings.private)
+    return tuple(dict.fromkeys((*project.confirmed_private, *earlier, *command)))
 
 
 def _confirmed(project: KnownProject, private: Iterable[PrivateLists]) -> KnownProject:

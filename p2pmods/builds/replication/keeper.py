@@ -284,6 +284,10 @@ class Keeper:
                 needs |= set(_newest_infos(project.listed))
             found = self._inventory.find(needs)
             kept |= found
+            # One project's own GOPROXY list may be broken, which must not keep a public file from another.
+            detoured = {need for need in needs & missing.keys() if missing[need].proxies}
+            public = self._allowed(project, (need for need in detoured if self._review.is_verified(need.path)))
+            missing |= {need: decision for need, decision in public.items() if not decision.proxies}
             missing |= self._allowed(project, needs.difference(found).difference(missing))
             required |= missing.keys() & project.build
             required |= (missing.keys() & project.fetched).difference(project.listed)

@@ -368,8 +368,11 @@ class GoSessions:
         project = None
         if files is not None and command.loads_project:
             project = await read(partial(self._load_project, session, command, program, files))
-        had_downloaded = session.has_downloaded
-        if project is not None and not await self._review_paths(session, project):
+        # Only a project without confirmed settings makes the prefetch wait for the review.
+        known = None if project is None else await read(partial(self._projects.find, str(project.files.directory)))
+        is_confirmed = known is not None and known.is_confirmed
+        is_reviewed = session.has_downloaded and not is_confirmed
+        if project is not None and not is_confirmed and not await self._review_paths(session, project):
             project = None
         if project is not None:
             if project.files.directory != command.directory:
@@ -378,7 +381,7 @@ class GoSessions:
         elif not is_read or files is not None:
             plan.replaced = None
         plan.expect([] if project is None else await read(partial(_required_files, project)) or [])
-        if project is not None and not had_downloaded:
+        if project is not None and not is_reviewed:
             while not (session.has_downloaded or session.has_ended):  # noqa: ASYNC110 - its end is polled too
                 await trio.sleep(self._limits.session_poll_interval)
             if session.has_downloaded:
