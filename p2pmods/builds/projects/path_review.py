@@ -23,9 +23,12 @@ from p2pmods.base.system.files import read_regular
 from p2pmods.builds.projects.known_caches import caches_of
 from p2pmods.builds.projects.licenses import is_open_source, unlicensed_in_vendor
 from p2pmods.builds.projects.registry import has_proxy
-from p2pmods.config.private_lists import has_sumdb_mark, orders_of
+from p2pmods.config.private_lists import PrivateLists, has_sumdb_mark, orders_of
+from p2pmods.config.proxy_order import ProxyOrder
+from p2pmods.config.team_patterns import subtract_patterns
 from p2pmods.go.gomod.info import MAX_INFO, parse_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
@@ -34,7 +37,6 @@ if TYPE_CHECKING:
 
     from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.config.privacy import Privacy
-    from p2pmods.config.private_lists import PrivateLists
     from p2pmods.go.gocmd.project import Project
     from p2pmods.proxy.ingest.public_paths import PublicPaths
     from p2pmods.store.module_cache import Clone, ModuleCache
@@ -133,6 +135,23 @@ class PathReview:
             self._privacy.vouch(paths)
             if known is not None:
                 self._confirm(known, private, private)
+
+    def with_known_settings(self, directory: str, private: tuple[PrivateLists, ...]) -> tuple[PrivateLists, ...]:
+        """Add a project's known patterns and GOPROXY to those of `p2pmods get`, whose shell may lack the Makefile's.
+
+        Unlike a build, that command also downloads for commits that nobody has built here.
+        """
+        known = self._projects.find(directory)
+        settings = () if known is None else known.settings.private
+        patterns = [lists.narrowed() for lists in settings if not lists.is_mark and lists.narrowed()]
+        if not patterns or any(not order.is_saved for order in orders_of(private)):
+            return private
+        own = Patterns(",".join(str(lists.private) for lists in private))
+        private += tuple(lists for lists in patterns if subtract_patterns(lists.private, own))
+        if not any(map(has_proxy, orders_of(settings))):
+            return private
+        steps = self._privacy.project_proxies(settings)
+        return (*(lists for lists in private if not lists.order), PrivateLists(order=ProxyOrder(steps, steps)))
 
     def record_get(self, directory: str, paths: Iterable[str], private: Sequence[PrivateLists]) -> None:
         """Confirm the settings with which `p2pmods get` has just used a project, whose go.sum has `paths`."""

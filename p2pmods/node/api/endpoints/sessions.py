@@ -65,6 +65,7 @@ async def _open(node: NodeServices, request: ControlRequest) -> OpenedSession:
             paths = (module.path for module, _ in pins.modules)
             with suppress(StoreError):
                 await trio.to_thread.run_sync(node.path_review.record_get, body["project"], paths, private)
+            private = await trio.to_thread.run_sync(node.path_review.with_known_settings, body["project"], private)
     process = body.get("process")
     session = node.sessions.open(
         pins,
