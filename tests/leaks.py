@@ -16,8 +16,8 @@ from typing import NamedTuple
 
 import msgpack
 
-from p2pmods.config.privacy import Privacy
-from p2pmods.config.team_paths import SharedPaths
+from p2pmods.config.privacy.privacy import Privacy
+from p2pmods.config.privacy.team_paths import SharedPaths
 from p2pmods.mesh.links.connection import Link
 from p2pmods.mesh.links.pool import Links
 from p2pmods.protocol.identity.swarm import PUBLIC

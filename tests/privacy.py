@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 from p2pmods.base.util.listeners import Listeners
-from p2pmods.config.privacy import Route
+from p2pmods.config.privacy.privacy import Route
 from p2pmods.go.gomod.goproxy import parse_goproxy
 from p2pmods.go.gomod.patterns import Patterns
 

@@ -13,7 +13,7 @@ import click
 from p2pmods.cli.app import SECTIONS as HELP_SECTIONS
 from p2pmods.cli.app import app
 from p2pmods.cli.options import SettingOption
-from p2pmods.config.settings import SETTINGS
+from p2pmods.config.settings.settings import SETTINGS
 from p2pmods.node.api.metrics import Metrics
 from tests.cli.command_tree import ALL_COMMANDS
 

@@ -41,7 +41,7 @@ PACKAGES = {
     "store": ["", "trust"],
     "protocol": ["transfer buildcache roles replication team", "directory", "membership", "identity", "wire", ""],
     "testing": [""],  # used only by the demo, the tests and the simulations
-    "config": ["", "policy"],
+    "config": ["", "privacy", "settings", "state", "values", "policy"],
     "go": ["", "sumdb", "gocmd", "gomod"],
     "version": [""],
     "base": ["", "httpd", "logs", "concurrency", "errors problems suggested_commands reports system util"],

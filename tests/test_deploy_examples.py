@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from p2pmods.config.settings import BY_KEY, SETTINGS
+from p2pmods.config.settings.settings import BY_KEY, SETTINGS
 from tests.cli.command_tree import ALL_COMMANDS
 
 ROOT = Path(__file__).parents[1]

@@ -16,7 +16,7 @@ import pytest
 import trio
 
 from p2pmods.config.policy.marks import MarkState
-from p2pmods.config.settings import SETTINGS
+from p2pmods.config.settings.settings import SETTINGS
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node.control.importing import ImportOutcome
 from p2pmods.protocol.membership.table import MemberState

@@ -14,7 +14,7 @@ import httpx
 import trio
 
 from p2pmods.config import load_config
-from p2pmods.config.values import DiskLimit
+from p2pmods.config.values.values import DiskLimit
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.zipcheck import check_module_zip

@@ -1,4 +1,4 @@
-"""Decides which commands go on despite a broken file. See `config/broken_files.py`."""
+"""Decides which commands go on despite a broken file. See `config/state/broken_files.py`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Final
 import click
 
 from p2pmods.cli.terminal.output import warn
-from p2pmods.config.broken_files import Tolerance, tolerance
+from p2pmods.config.state.broken_files import Tolerance, tolerance
 
 # The commands that inspect, repair, stop or secure a node. A group stands for all of its commands. None of them
 # starts a node, downloads a module or shares more than before, so a default in place of a setting does no harm.

@@ -111,7 +111,7 @@ def _report_error(error: BaseException) -> int:
 
 def _report_os_error(error: BaseException, leaf: OSError) -> int:
     """Print an unexpected OSError in one line and return the exit status. With debug logging, raise it instead."""
-    from p2pmods.config.settings import LOG_VARIABLE
+    from p2pmods.config.settings.settings import LOG_VARIABLE
 
     if is_broken_pipe(leaf):  # The reader has exited, which needs no message.
         discard_stdout()

@@ -78,7 +78,7 @@ def setting_options() -> Iterator[SettingOption]:
 
     They are created only for the command that is used, to keep `p2pmods --help` fast.
     """
-    from p2pmods.config.settings import SETTINGS
+    from p2pmods.config.settings.settings import SETTINGS
 
     for setting in SETTINGS:
         if (flag := setting.option) is not None and setting.key != "data":

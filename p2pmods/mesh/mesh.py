@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 
     from p2pmods.config import Config
     from p2pmods.config.policy.marks import Marks
-    from p2pmods.config.values import Address
+    from p2pmods.config.values.values import Address
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.mesh.transfer.relay import RelayJob

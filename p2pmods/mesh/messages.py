@@ -7,7 +7,7 @@ from typing import Final
 
 import attrs
 
-from p2pmods.config.machine_labels import is_machine_name
+from p2pmods.config.values.machine_labels import is_machine_name
 from p2pmods.go.gomod.zipdirectory import MAX_ZIP
 from p2pmods.protocol.identity.key import NODE_ID_SIZE
 from p2pmods.protocol.identity.records import MAX_ENDPOINTS, MAX_RECORD, Endpoint

@@ -9,7 +9,7 @@ import trio
 
 from p2pmods.base.concurrency.request_context import is_for_guest
 from p2pmods.base.errors import MalformedData
-from p2pmods.config.network_policy import NetworkPolicy, Purpose
+from p2pmods.config.settings.network_policy import NetworkPolicy, Purpose
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.mesh.links.clearance import module_paths
 from p2pmods.mesh.messages import WithdrawalReport
@@ -34,7 +34,7 @@ from p2pmods.store.trust.evidence import SumdbProof
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.mesh.links.pool import Trial
     from p2pmods.store.types import StoredFile
 

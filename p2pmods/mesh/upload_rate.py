@@ -16,7 +16,7 @@ from p2pmods.mesh.discovery.interfaces import (
 )
 
 if TYPE_CHECKING:
-    from p2pmods.config.values import UploadLimit
+    from p2pmods.config.values.values import UploadLimit
 
 
 WIFI_RATE: Final = 50e6 / 8  # bytes per second; all stations share the Wi-Fi channel

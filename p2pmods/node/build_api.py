@@ -18,9 +18,9 @@ from p2pmods.base.util.addresses import join_host_port
 from p2pmods.builds.projects.direct_files import GoRoutes
 from p2pmods.builds.sessions.build_watcher import BuildWatcher
 from p2pmods.builds.sessions.outage_count import OutageCount
-from p2pmods.config.docker import HOST_NAME as DOCKER_HOST_NAME
-from p2pmods.config.self_address import SelfAddresses
-from p2pmods.config.tokens import tokens_path
+from p2pmods.config.settings.docker import HOST_NAME as DOCKER_HOST_NAME
+from p2pmods.config.settings.self_address import SelfAddresses
+from p2pmods.config.state.tokens import tokens_path
 from p2pmods.node import open_files
 from p2pmods.node.api.access_log import AccessLog
 from p2pmods.node.api.app import Apis, App, Listener

@@ -12,11 +12,11 @@ from p2pmods.base.concurrency.foreground import Foreground
 from p2pmods.base.system.ci import is_ci_job
 from p2pmods.builds.projects.registry import Projects
 from p2pmods.builds.sessions.session import SessionRegistry
-from p2pmods.config.changed_settings import ChangedSettings
-from p2pmods.config.network_policy import NetworkPolicy
-from p2pmods.config.privacy import Privacy
-from p2pmods.config.setup_record import StrictToken
-from p2pmods.config.values import Replicate
+from p2pmods.config.privacy.privacy import Privacy
+from p2pmods.config.settings.changed_settings import ChangedSettings
+from p2pmods.config.settings.network_policy import NetworkPolicy
+from p2pmods.config.state.setup_record import StrictToken
+from p2pmods.config.values.values import Replicate
 from p2pmods.go.gocmd.settings import GoSettings, env_file
 from p2pmods.mesh.membership.machine_names import MachineNames
 from p2pmods.mesh.team.roster import has_catalogs
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.config import Config
-    from p2pmods.config.rule_reloading import LiveRules
+    from p2pmods.config.settings.rule_reloading import LiveRules
     from p2pmods.node.limits import NodeLimits
     from p2pmods.store.store import Store
 

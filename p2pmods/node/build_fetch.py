@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 from p2pmods.builds.projects.reports import users_of
 from p2pmods.builds.projects.used_files import UsedFiles
-from p2pmods.config.network_policy import Purpose
-from p2pmods.config.privacy import current_decision
+from p2pmods.config.privacy.privacy import current_decision
+from p2pmods.config.settings.network_policy import Purpose
 from p2pmods.proxy.fetch.bucket_modules import BucketModules
 from p2pmods.proxy.fetch.bucket_private_modules import BucketPrivateModules
 from p2pmods.proxy.fetch.bucket_recovery import BucketRecovery

@@ -14,7 +14,7 @@ from p2pmods.base.concurrency.supervision import supervised
 from p2pmods.base.httpd.listening import CannotListen, listen
 from p2pmods.base.problems import Problem
 from p2pmods.base.system.linux_links import arrival_interface
-from p2pmods.config.docker import NO_BRIDGE, Bridge, build_advice, connection_marker, find_bridges
+from p2pmods.config.settings.docker import NO_BRIDGE, Bridge, build_advice, connection_marker, find_bridges
 from p2pmods.mesh.discovery.network_watch import MachineWatch, fingerprint
 
 if TYPE_CHECKING:

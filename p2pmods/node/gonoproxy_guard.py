@@ -15,8 +15,8 @@ import trio
 
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.system.files import read_regular
-from p2pmods.config.pattern_normalization import is_via_node, without_via_node
-from p2pmods.config.setup_record import TOKEN_PATTERN
+from p2pmods.config.state.setup_record import TOKEN_PATTERN
+from p2pmods.config.values.pattern_normalization import is_via_node, without_via_node
 from p2pmods.go.gocmd.settings import MAX_ENV_FILE_SIZE, parse_env_file
 from p2pmods.node.control.verdict import go_report
 

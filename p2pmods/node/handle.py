@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.config import Config
-    from p2pmods.config.network_policy import NetworkPolicy
+    from p2pmods.config.settings.network_policy import NetworkPolicy
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.node.control.running_node_commands import NodeCommands
     from p2pmods.node.http_servers import HttpServers

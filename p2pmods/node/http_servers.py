@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.httpd.certificate import ServerCertificate
     from p2pmods.base.httpd.server import Server
-    from p2pmods.config.values import Address
+    from p2pmods.config.values.values import Address
     from p2pmods.node.api.access_log import AccessLog
     from p2pmods.node.api.probes import Probes
     from p2pmods.node.docker_listener import DockerListener

@@ -9,7 +9,7 @@ from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING
 
 from p2pmods import __version__
-from p2pmods.config.data_directory import NODE_COPY, NODE_FILE
+from p2pmods.config.state.data_directory import NODE_COPY, NODE_FILE
 from p2pmods.store.datadir import fs
 
 if TYPE_CHECKING:

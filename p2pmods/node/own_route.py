@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from p2pmods.config.policy.rules import Rules
-from p2pmods.config.team_document import read_document
-from p2pmods.config.team_patterns import NO_PATTERNS, join_patterns
+from p2pmods.config.state.team_document import read_document
+from p2pmods.config.values.team_patterns import NO_PATTERNS, join_patterns
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.mesh.messages import MAX_ROUTE_PATTERNS, RouteStatus
 from p2pmods.node.control.verdict import direct_patterns, go_report, via_git

@@ -12,7 +12,7 @@ import trio
 from p2pmods.base.concurrency.supervision import open_tasks, supervised
 from p2pmods.base.httpd.listening import accept_from, adopt, listen, listener_url
 from p2pmods.base.httpd.server import shield
-from p2pmods.config.rule_reloading import LiveRules
+from p2pmods.config.settings.rule_reloading import LiveRules
 from p2pmods.node.assembly import NodeParts, build_node, serve
 from p2pmods.node.build_core import NodeContext
 from p2pmods.node.limits import NodeLimits

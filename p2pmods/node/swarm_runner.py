@@ -17,8 +17,8 @@ from p2pmods.base.concurrency.supervision import OnceTaskStatus, error_boundary
 from p2pmods.base.errors import MESH_OFF, NO_SWARM, SUMDB_OFF, StoreError, UserError, problem_of
 from p2pmods.base.problems import Code, Problem
 from p2pmods.base.suggested_commands import suggest
-from p2pmods.config.joined_swarms import Memberships, read_memberships
-from p2pmods.config.load import has_custom_sumdb
+from p2pmods.config.settings.load import has_custom_sumdb
+from p2pmods.config.state.joined_swarms import Memberships, read_memberships
 from p2pmods.mesh.builders import MeshContext, MeshStart
 from p2pmods.mesh.discovery.bind_peer_port import CannotListenForPeers
 from p2pmods.mesh.mesh import Mesh, RelayDownloads

@@ -25,7 +25,12 @@ from p2pmods.base.problems import HINT
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.state_files import BrokenFile, DamagedFile
 from p2pmods.base.util.listeners import Listeners
-from p2pmods.config.joined_swarms import (
+from p2pmods.config.policy.rules import Rules
+from p2pmods.config.privacy.team_paths import SharedPaths
+from p2pmods.config.settings.load import has_custom_sumdb
+from p2pmods.config.settings.network_policy import NetworkPolicy
+from p2pmods.config.settings.rule_reloading import TeamRestrictions
+from p2pmods.config.state.joined_swarms import (
     MAX_ADDRESSES,
     MAX_SWARMS,
     Memberships,
@@ -33,16 +38,11 @@ from p2pmods.config.joined_swarms import (
     no_administrator_error,
     read_memberships,
 )
-from p2pmods.config.load import has_custom_sumdb
-from p2pmods.config.machine_labels import read_names
-from p2pmods.config.network_policy import NetworkPolicy
-from p2pmods.config.policy.rules import Rules
-from p2pmods.config.private_lists import PrivateLists
-from p2pmods.config.rule_reloading import TeamRestrictions
-from p2pmods.config.saved_port import read_port
-from p2pmods.config.team_document import with_policy_copies
-from p2pmods.config.team_paths import SharedPaths
-from p2pmods.config.values import PEER_PORT, PUBLIC_SWARM, TEAM_PORT, Address, Replicate, SwarmSetting
+from p2pmods.config.state.saved_port import read_port
+from p2pmods.config.state.team_document import with_policy_copies
+from p2pmods.config.values.machine_labels import read_names
+from p2pmods.config.values.private_lists import PrivateLists
+from p2pmods.config.values.values import PEER_PORT, PUBLIC_SWARM, TEAM_PORT, Address, Replicate, SwarmSetting
 from p2pmods.mesh.all_meshes import AllSumdbPeers, directories
 from p2pmods.mesh.discovery.bind_peer_port import PORT_FILE, open_sockets, save_port
 from p2pmods.mesh.discovery.interfaces import LocalAddresses, read_local_addresses
@@ -75,9 +75,9 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.team import TeamReport
     from p2pmods.builds.replication.seed_queue import SeedQueue
     from p2pmods.config import Config
-    from p2pmods.config.privacy import Privacy
-    from p2pmods.config.rule_reloading import LiveRules
-    from p2pmods.config.team_document import SavedDocument
+    from p2pmods.config.privacy.privacy import Privacy
+    from p2pmods.config.settings.rule_reloading import LiveRules
+    from p2pmods.config.state.team_document import SavedDocument
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.team.administration import Administration

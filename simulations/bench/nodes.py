@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.control_api import read_node_file
-from p2pmods.config.data_directory import NODE_FILE
+from p2pmods.config.state.data_directory import NODE_FILE
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.workspace import ROOT, Proxy, Workspace, python
 

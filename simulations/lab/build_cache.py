@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 import psutil
 
-from p2pmods.config.build_cache_switch import enable
+from p2pmods.config.state.build_cache_switch import enable
 from simulations.bench.children import BenchFailed
 from simulations.bench.plan import FULL
 from simulations.bench.remote_upstream import running_tool

@@ -12,8 +12,8 @@ from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.config.build_cache_switch import enable
-from p2pmods.config.joined_swarms import Memberships
+from p2pmods.config.state.build_cache_switch import enable
+from p2pmods.config.state.joined_swarms import Memberships
 from p2pmods.go.gomod.gosumdb import PUBLIC_NAME
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.workspace import ROOT

@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
-    from p2pmods.config.values import Address
+    from p2pmods.config.values.values import Address
     from p2pmods.mesh.links.incoming_request import Handler, PeerRequest
     from p2pmods.mesh.links.response import PeerResponse
     from p2pmods.protocol.identity.swarm import Swarm

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.config.values import Address
+from p2pmods.config.values.values import Address
 from p2pmods.protocol.directory.messages import ActiveDownload, Claim, Location, Lookup, LookupReply, Wait
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.identity.swarm import Swarm

@@ -13,7 +13,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.config.team_document import document_path
+from p2pmods.config.state.team_document import document_path
 from simulations.bench.workspace import ROOT, python
 from simulations.lab.machines import wait_until
 from simulations.lab.office import PRIVATE_PATTERN
@@ -36,8 +36,8 @@ _FORGERY: Final = """
 import sys, time
 from dataclasses import replace
 from pathlib import Path
-from p2pmods.config.joined_swarms import read_joined_swarms
-from p2pmods.config.team_document import read_document
+from p2pmods.config.state.joined_swarms import read_joined_swarms
+from p2pmods.config.state.team_document import read_document
 from p2pmods.protocol.identity.key import id_from_public_key, node_id
 from p2pmods.protocol.team import document, edits, entries
 from p2pmods.store.datadir.identity_file import load_or_create

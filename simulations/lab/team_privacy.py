@@ -13,7 +13,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.config.joined_swarms import read_joined_swarms
+from p2pmods.config.state.joined_swarms import read_joined_swarms
 from p2pmods.go.gomod.module import ModuleVersion, escape_path
 from p2pmods.protocol.identity.swarm import PUBLIC, Swarm
 from simulations.bench.children import BenchFailed

@@ -10,7 +10,7 @@ import signal
 import subprocess
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.config.joined_swarms import read_joined_swarms
+from p2pmods.config.state.joined_swarms import read_joined_swarms
 from simulations.bench.children import BenchFailed
 from simulations.bench.workspace import ROOT, python
 from simulations.lab.machines import UPSTREAM_URL, Machine, control

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.config.values import Address
+from p2pmods.config.values.values import Address
 from p2pmods.mesh.coordinator import Coordinator
 from p2pmods.mesh.discovery.candidates import AddressSource, Candidates
 from p2pmods.protocol.directory.actions import Ask

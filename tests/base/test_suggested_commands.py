@@ -10,7 +10,7 @@ import pytest
 
 from p2pmods.base.suggested_commands import set_node_selector, suggest
 from p2pmods.cli.app import app
-from p2pmods.config.sources import default_data, node_selector
+from p2pmods.config.settings.sources import default_data, node_selector
 from tests.product_source import MODULES, ROOT, outline_of, text_of
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ COMMAND = re.compile(rf"(?<![\w/.-])p2pmods ({'|'.join(app.commands)})\b")
 EXEMPT_FILES = {
     "cli/app.py": "the help of p2pmods itself",
     "cli/command_classes.py": "help text",
-    "config/settings.py": "the settings reference, and commands for other machines",
+    "config/settings/settings.py": "the settings reference, and commands for other machines",
     "cli/commands/sharing/export.py": "for another machine",
 }
 PROSE = (
@@ -81,7 +81,7 @@ def test_no_hint_leads_to_init_which_shares_with_the_whole_network() -> None:
 
 @pytest.mark.posix("the quotes and variables of sh")
 def test_a_hint_selects_the_node_that_it_refers_to(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pmods.config.sources.user_config_file", lambda: tmp_path / "none")
+    monkeypatch.setattr("p2pmods.config.settings.sources.user_config_file", lambda: tmp_path / "none")
     monkeypatch.setattr("os.name", "posix")
     second = tmp_path / "a second"
     assert node_selector(default_data(), {}) == ("", ""), "every command finds it by itself"

@@ -11,8 +11,8 @@ import pytest
 import trio
 
 from p2pmods.cli.broken_files import TOLERANT_COMMANDS
-from p2pmods.config.joined_swarms import PrivateSwarm, read_joined_swarms
-from p2pmods.config.sources import user_config_file
+from p2pmods.config.settings.sources import user_config_file
+from p2pmods.config.state.joined_swarms import PrivateSwarm, read_joined_swarms
 from tests.cli.command_tree import ALL_COMMANDS
 from tests.cli.runner import p2pmods_in_process as p2pmods
 from tests.config.teams import write_joined_swarms

@@ -28,7 +28,7 @@ from p2pmods.cli.client.port_holder import describe_process_on
 from p2pmods.cli.commands.building.run import _project
 from p2pmods.cli.commands.building.run_child import NoSuchProgram, NotExecutable, execute, find_program
 from p2pmods.cli.modules.get_plan import Query, plan_targets
-from p2pmods.config.data_directory import NODE_FILE
+from p2pmods.config.state.data_directory import NODE_FILE
 from p2pmods.go.gocmd.arguments import GoCommand
 from p2pmods.go.gocmd.project import find_go_files, read_sums
 from p2pmods.go.gocmd.toolchain_selection import LocalGo, deciding_line, needed_toolchain, toolchain_module

@@ -15,7 +15,7 @@ import pytest
 from p2pmods.base.errors import UserError
 from p2pmods.cli.installer.go import editor, environment_probe, goprivate
 from p2pmods.cli.installer.go.editor import read_env_file
-from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, parse_invite
+from p2pmods.config.state.joined_swarms import PrivateSwarm, format_invite, parse_invite
 from p2pmods.go.gomod.patterns import Patterns
 from tests.cli.runner import p2pmods_in_process
 from tests.cli.sandbox import Sandbox

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from p2pmods.cli.installer.go.editor import read_env_file
-from p2pmods.config.setup_record import strict_token
+from p2pmods.config.state.setup_record import strict_token
 from tests.cli.sandbox import Sandbox, read_until
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ import pytest
 
 from p2pmods.base.errors import UserError
 from p2pmods.cli.commands.teams.policy_file import print_difference, print_policy, read_policy_file, restore_lines
-from p2pmods.config.team_policy import MAX_POLICY_SIZE, parse_policy
+from p2pmods.config.values.team_policy import MAX_POLICY_SIZE, parse_policy
 
 pytestmark = pytest.mark.slow
 

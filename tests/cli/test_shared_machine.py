@@ -14,10 +14,10 @@ from p2pmods.base.system.accounts import Account
 from p2pmods.cli.installer import listen_port
 from p2pmods.cli.installer.listen_port import Caller
 from p2pmods.cli.installer.service.settings import ServiceSettings, write_settings
-from p2pmods.config.load import load_config
-from p2pmods.config.off_record import OffRecord, write_off_record
-from p2pmods.config.setup_record import SetupRecord, write_setup_record
-from p2pmods.config.sources import default_data
+from p2pmods.config.settings.load import load_config
+from p2pmods.config.settings.sources import default_data
+from p2pmods.config.state.off_record import OffRecord, write_off_record
+from p2pmods.config.state.setup_record import SetupRecord, write_setup_record
 
 if TYPE_CHECKING:
     from pathlib import Path

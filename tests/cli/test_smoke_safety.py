@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from p2pmods.cli.installer.service.settings import find_restarter
-from p2pmods.config.sources import default_data, user_config_file
+from p2pmods.config.settings.sources import default_data, user_config_file
 from tests.mac import IS_SIMULATED
 from tests.mac.__main__ import make_home
 from tests.scripts import script

@@ -12,7 +12,7 @@ import pytest
 from p2pmods.base.errors import UsageError, UserError
 from p2pmods.cli.commands.sharing.token import create, revoke, show
 from p2pmods.config import load_config
-from p2pmods.config.tokens import MAX_FILE_SIZE, hash_secret, read_tokens
+from p2pmods.config.state.tokens import MAX_FILE_SIZE, hash_secret, read_tokens
 from p2pmods.store.index.audit import read_audit
 
 if TYPE_CHECKING:

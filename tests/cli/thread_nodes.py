@@ -26,7 +26,7 @@ from p2pmods.cli.client.control_api import RunningNode, read_node_file
 from p2pmods.cli.client.settings_and_store import load_settings
 from p2pmods.cli.installer.service.managers import Background
 from p2pmods.cli.installer.service.settings import settings_file
-from p2pmods.config.private_lists import KEYS
+from p2pmods.config.values.private_lists import KEYS
 from p2pmods.node.run import run_node
 from tests.cli.runner import COMMAND_TIMEOUT
 from tests.leaks import Secrets, sending_as

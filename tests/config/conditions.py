@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from unittest.mock import AsyncMock, patch
 
-from p2pmods.config import network_policy
-from p2pmods.config.network_policy import NetworkPolicy
+from p2pmods.config.settings import network_policy
+from p2pmods.config.settings.network_policy import NetworkPolicy
 
 
 async def set_conditions(network: NetworkPolicy, *, charge: int | None = None, metered: bool | None = None) -> None:

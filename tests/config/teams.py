@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from p2pmods.config.joined_swarms import Memberships
+from p2pmods.config.state.joined_swarms import Memberships
 
 
 def write_joined_swarms(data, swarms) -> None:

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from p2pmods.config import load_config
-from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.config.policy.rules import Rules
-from p2pmods.config.rule_reloading import TeamRestrictions
-from p2pmods.config.team_document import SavedDocument, SavedPolicy, document_path, read_document
-from p2pmods.config.team_paths import SharedPaths
-from p2pmods.config.team_policy import parse_policy, strictest_text
+from p2pmods.config.privacy.team_paths import SharedPaths
+from p2pmods.config.settings.rule_reloading import TeamRestrictions
+from p2pmods.config.state.joined_swarms import PrivateSwarm
+from p2pmods.config.state.team_document import SavedDocument, SavedPolicy, document_path, read_document
+from p2pmods.config.values.team_policy import parse_policy, strictest_text
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
 

@@ -16,7 +16,8 @@ from hypothesis import strategies as st
 
 from p2pmods.base.errors import UserError
 from p2pmods.config import load_config
-from p2pmods.config.joined_swarms import (
+from p2pmods.config.privacy.team_paths import SharedPaths
+from p2pmods.config.state.joined_swarms import (
     INVALID_INVITE_MESSAGE,
     MAX_SWARMS,
     Memberships,
@@ -28,9 +29,8 @@ from p2pmods.config.joined_swarms import (
     parse_swarm_setting,
     read_joined_swarms,
 )
-from p2pmods.config.team_paths import SharedPaths
-from p2pmods.config.team_patterns import MAX_PATTERNS_LENGTH
-from p2pmods.config.values import Address, SwarmSetting
+from p2pmods.config.values.team_patterns import MAX_PATTERNS_LENGTH
+from p2pmods.config.values.values import Address, SwarmSetting
 from p2pmods.go.gomod.patterns import Patterns
 from tests.cli.runner import is_one_error
 from tests.config.teams import write_joined_swarms

@@ -12,11 +12,11 @@ from hypothesis import strategies as st
 
 from p2pmods.base.errors import UsageError, UserError
 from p2pmods.config import Address, Config, load_config
-from p2pmods.config.privacy import Privacy
-from p2pmods.config.settings import BY_KEY, SETTINGS
-from p2pmods.config.setup_record import SetupRecord, read_setup_record, write_setup_record
-from p2pmods.config.sources import RawValue, parse_raw_value
-from p2pmods.config.values import DiskLimit, UploadLimit
+from p2pmods.config.privacy.privacy import Privacy
+from p2pmods.config.settings.settings import BY_KEY, SETTINGS
+from p2pmods.config.settings.sources import RawValue, parse_raw_value
+from p2pmods.config.state.setup_record import SetupRecord, read_setup_record, write_setup_record
+from p2pmods.config.values.values import DiskLimit, UploadLimit
 from p2pmods.go.gocmd.settings import GoSettings
 from tests.cli.runner import is_one_error
 
@@ -46,8 +46,8 @@ def config_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Put the user's config file in a temporary directory, and return that directory."""
     home = tmp_path / "config"
     home.mkdir()
-    monkeypatch.setattr("p2pmods.config.sources.user_config_file", lambda: home / "config.toml")
-    monkeypatch.setattr("p2pmods.config.sources.default_data", lambda: tmp_path / "data")
+    monkeypatch.setattr("p2pmods.config.settings.sources.user_config_file", lambda: home / "config.toml")
+    monkeypatch.setattr("p2pmods.config.settings.sources.default_data", lambda: tmp_path / "data")
     monkeypatch.setattr("p2pmods.go.gocmd.settings.passwd_home", lambda: None)
     return home
 

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.base.errors import UsageError, UserError
-from p2pmods.config.load import load_config
-from p2pmods.config.machine_labels import (
+from p2pmods.config.settings.load import load_config
+from p2pmods.config.values.machine_labels import (
     FILE_NAME,
     MIN_REVOKED_PREFIX,
     find_member,

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from p2pmods.config.network_policy import DISK_CHECK_INTERVAL, NetworkPolicy, Purpose
+from p2pmods.config.settings.network_policy import DISK_CHECK_INTERVAL, NetworkPolicy, Purpose
 from tests.config.conditions import set_conditions
 
 

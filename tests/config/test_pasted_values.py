@@ -8,8 +8,8 @@ from base64 import b64encode
 import pytest
 
 from p2pmods.config import load_config
-from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, parse_invite
-from p2pmods.config.publish_token import read_publish_token
+from p2pmods.config.state.joined_swarms import PrivateSwarm, format_invite, parse_invite
+from p2pmods.config.state.publish_token import read_publish_token
 from p2pmods.node.api.authentication import sent_secret
 
 TEAM = PrivateSwarm("acme", bytes(range(32)))

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pmods.config.pattern_normalization import (
+from p2pmods.config.values.pattern_normalization import (
     go_pattern_problem,
     normalize_patterns,
     parse_go_patterns,

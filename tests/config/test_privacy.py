@@ -14,12 +14,12 @@ import pytest
 from p2pmods.base.concurrency.request_context import current_context
 from p2pmods.base.errors import StoreError, UsageError
 from p2pmods.config import load_config
-from p2pmods.config.joined_swarms import PrivateSwarm
-from p2pmods.config.load import load_private
-from p2pmods.config.privacy import MAX_REMEMBERED_LISTS, Privacy
-from p2pmods.config.private_lists import PrivateLists, command_lists, lists_from_go_env
-from p2pmods.config.setup_record import SetupRecord, write_setup_record
-from p2pmods.config.team_paths import SharedPaths
+from p2pmods.config.privacy.privacy import MAX_REMEMBERED_LISTS, Privacy
+from p2pmods.config.privacy.team_paths import SharedPaths
+from p2pmods.config.settings.load import load_private
+from p2pmods.config.state.joined_swarms import PrivateSwarm
+from p2pmods.config.state.setup_record import SetupRecord, write_setup_record
+from p2pmods.config.values.private_lists import PrivateLists, command_lists, lists_from_go_env
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.goproxy import parse_goproxy
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.config.rule_warnings import MAX_WARNINGS, rule_warnings
+from p2pmods.config.settings.rule_warnings import MAX_WARNINGS, rule_warnings
 from tests.cli.runner import p2pmods_in_process
 from tests.config.config_files import load
 

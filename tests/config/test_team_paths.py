@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from p2pmods.config import load_config
-from p2pmods.config.joined_swarms import PrivateSwarm
-from p2pmods.config.team_paths import SharedPaths
-from p2pmods.config.team_patterns import MAX_PATTERNS_LENGTH, parse_team_patterns, team_patterns_from_goprivate
+from p2pmods.config.privacy.team_paths import SharedPaths
+from p2pmods.config.state.joined_swarms import PrivateSwarm
+from p2pmods.config.values.team_patterns import MAX_PATTERNS_LENGTH, parse_team_patterns, team_patterns_from_goprivate
 from p2pmods.go.gomod.patterns import Patterns
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from p2pmods.config.values import parse_teammates
+from p2pmods.config.values.values import parse_teammates
 
 
 @pytest.mark.parametrize("host", ["seed.corp.example", "10.0.0.5", "fd00::5", "[fd00::5]", "fd00::3071"])

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from p2pmods.config.toml_edit import edited, lines_of, with_lines
+from p2pmods.config.settings.toml_edit import edited, lines_of, with_lines
 
 Piece = tuple[str | None, str, str, str]  # The top-level key, if any, and the text before, of and after the value.
 RULE = '# malware\n[[deny]]\nmodule = "example.com/bad"\n'

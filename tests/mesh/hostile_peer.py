@@ -6,7 +6,7 @@ import hashlib
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
-from p2pmods.config.values import Address
+from p2pmods.config.values.values import Address
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.directory.keys import key_of_file
 from p2pmods.protocol.directory.rendezvous import homes

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from p2pmods.config.joined_swarms import PrivateSwarm
+from p2pmods.config.state.joined_swarms import PrivateSwarm
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
 from tests.mesh.private_swarms import join, wait_members

@@ -6,7 +6,7 @@ import sys
 from dataclasses import replace
 from typing import Any
 
-from p2pmods.config.joined_swarms import PrivateSwarm
+from p2pmods.config.state.joined_swarms import PrivateSwarm
 from p2pmods.go.gomod.patterns import Patterns
 from tests.polling import wait_until
 from tests.sessions import command, go_sum

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import structlog
 from structlog.testing import LogCapture
 
-from p2pmods.config.values import Address
+from p2pmods.config.values.values import Address
 from p2pmods.mesh.discovery.interfaces import Interface
 from p2pmods.protocol.identity.key import id_from_public_key
 

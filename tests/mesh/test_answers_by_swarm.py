@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from p2pmods.base.errors import PeerRefused
-from p2pmods.config.joined_swarms import PrivateSwarm
+from p2pmods.config.state.joined_swarms import PrivateSwarm
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.mesh.messages import GetRoute

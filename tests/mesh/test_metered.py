@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from p2pmods.base.metered_connection import BUSCTL_COMMAND, is_metered
-from p2pmods.config import network_policy
+from p2pmods.config.settings import network_policy
 from p2pmods.protocol.directory.messages import METERED, UPLOADS
 from tests.config.conditions import set_conditions
 

@@ -11,9 +11,9 @@ import trio
 
 from p2pmods.base.errors import PeerError, PeerRefused
 from p2pmods.cli.client.sessions import open_session
-from p2pmods.config.joined_swarms import PrivateSwarm
-from p2pmods.config.load import load_private
-from p2pmods.config.values import Address
+from p2pmods.config.settings.load import load_private
+from p2pmods.config.state.joined_swarms import PrivateSwarm
+from p2pmods.config.values.values import Address
 from p2pmods.go.gomod.h1 import h1_digest, hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.go.gomod.patterns import Patterns
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from p2pmods.cli.client.control_api import RunningNode
-    from p2pmods.config.private_lists import PrivateLists
+    from p2pmods.config.values.private_lists import PrivateLists
     from p2pmods.mesh.transfer.receiver import ByteSink
 
 pytestmark = pytest.mark.slow

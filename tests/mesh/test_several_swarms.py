@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from p2pmods.base.errors import NO_SWARM, PeerRefused
-from p2pmods.config.joined_swarms import PrivateSwarm, format_invite
-from p2pmods.config.values import parse_peers
+from p2pmods.config.state.joined_swarms import PrivateSwarm, format_invite
+from p2pmods.config.values.values import parse_peers
 from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.protocol.transfer import messages

@@ -35,7 +35,7 @@ from tests.polling import wait_until
 from tests.world import SWARM, WIDGET, Client, Cluster, World, noise, open_cluster, wait_offered, wait_until_connected
 
 if TYPE_CHECKING:
-    from p2pmods.config.values import Address
+    from p2pmods.config.values.values import Address
     from p2pmods.mesh.discovery.interfaces import LocalAddresses
     from p2pmods.store.trust.file_verification import ExpectedHash
     from p2pmods.testing.upstream_exchange import UpstreamExchange

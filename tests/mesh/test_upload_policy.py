@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.base.system.battery import battery_charge
-from p2pmods.config.values import UploadLimit
+from p2pmods.config.values.values import UploadLimit
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, select_addresses
 from p2pmods.mesh.upload_rate import WIFI_RATE, upload_rate

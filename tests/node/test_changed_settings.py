@@ -11,8 +11,8 @@ import pytest
 import trio
 
 from p2pmods.config import load_config
-from p2pmods.config.changed_settings import ChangedSettings
-from p2pmods.config.rule_reloading import LiveRules
+from p2pmods.config.settings.changed_settings import ChangedSettings
+from p2pmods.config.settings.rule_reloading import LiveRules
 from p2pmods.go.gocmd.settings import GoSettings
 from tests.cli.runner import p2pmods_in_process
 from tests.config.config_files import configure, deny

@@ -14,9 +14,9 @@ import trio
 from p2pmods.base.concurrency.request_context import GuestBudget, RequestContext, using_context
 from p2pmods.base.errors import PeerError
 from p2pmods.cli.client.stopped_node import _DirectoryState
-from p2pmods.config.load import load_config
-from p2pmods.config.privacy import Privacy
-from p2pmods.config.private_lists import lists_from_go_env
+from p2pmods.config.privacy.privacy import Privacy
+from p2pmods.config.settings.load import load_config
+from p2pmods.config.values.private_lists import lists_from_go_env
 from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.links.clearance import MessageWithheld, path_fields

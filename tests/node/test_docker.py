@@ -15,8 +15,9 @@ import pytest
 
 from p2pmods.cli.doctor.docker_firewall import check_docker_firewall
 from p2pmods.cli.report.status_summary import summary_lines
-from p2pmods.config import docker, load_config
-from p2pmods.config.docker import Bridge, docker_build_hint
+from p2pmods.config import load_config
+from p2pmods.config.settings import docker
+from p2pmods.config.settings.docker import Bridge, docker_build_hint
 from p2pmods.mesh.discovery import network_watch
 from p2pmods.node import docker_listener
 from p2pmods.node.run import run_node

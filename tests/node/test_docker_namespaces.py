@@ -12,7 +12,7 @@ import pytest
 
 from p2pmods.cli.installer.service.managers import node_arguments, systemd_socket_unit
 from p2pmods.cli.installer.service.settings import ServiceSettings, write_settings
-from p2pmods.config.values import Address
+from p2pmods.config.values.values import Address
 from tests.namespaces import ip, skip_reason
 from tests.polling import wait_until_sync
 

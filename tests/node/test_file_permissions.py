@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.config.secret_files import write_data_file
+from p2pmods.config.state.secret_files import write_data_file
 from p2pmods.go.gomod.module import FileKind
 from tests.world import WIDGET, World
 

@@ -8,10 +8,10 @@ import pytest
 import trio
 
 from p2pmods.config import load_config
-from p2pmods.config.load import load_private
-from p2pmods.config.privacy import Privacy
-from p2pmods.config.private_lists import lists_from_go_env
-from p2pmods.config.setup_record import SetupRecord, write_setup_record
+from p2pmods.config.privacy.privacy import Privacy
+from p2pmods.config.settings.load import load_private
+from p2pmods.config.state.setup_record import SetupRecord, write_setup_record
+from p2pmods.config.values.private_lists import lists_from_go_env
 from p2pmods.go.gocmd import settings
 from p2pmods.go.gocmd.settings import CHANGE_GRACE_DURATION, GoSettings
 from p2pmods.go.gomod.goproxy import format_goproxy

@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from p2pmods.builds.projects.limits import SessionLimits
-from p2pmods.config.team_policy import parse_policy
+from p2pmods.config.values.team_policy import parse_policy
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.mesh.limits import MeshLimits, SwarmLimits
 from p2pmods.node.api.prefix_searches import PrefixSearches

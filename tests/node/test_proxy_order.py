@@ -8,8 +8,8 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 
 from p2pmods.builds.projects.limits import ProjectLimits
-from p2pmods.config.private_lists import decode_lists
-from p2pmods.config.proxy_order import OFF, ProxyOrder, followable
+from p2pmods.config.values.private_lists import decode_lists
+from p2pmods.config.values.proxy_order import OFF, ProxyOrder, followable
 from p2pmods.go.gomod.goproxy import parse_goproxy
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.testing.upstream import FakeUpstream

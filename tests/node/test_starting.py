@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from p2pmods.config import load_config
-from p2pmods.config.data_directory import NODE_FILE
+from p2pmods.config.state.data_directory import NODE_FILE
 from p2pmods.node.run import run_node
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from p2pmods.config import load_config
-from p2pmods.config.joined_swarms import Memberships, read_memberships
+from p2pmods.config.state.joined_swarms import Memberships, read_memberships
 from p2pmods.mesh.team.roster import roster_path
 from tests.mesh.private_swarms import OFFICE
 from tests.world import SWARM

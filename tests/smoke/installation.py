@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.errors import UserError
 from p2pmods.base.system.programs import invocation
 from p2pmods.cli.installer.service.managers import NAME, run_checked, service_manager
-from p2pmods.config.sources import default_data, user_config_file
+from p2pmods.config.settings.sources import default_data, user_config_file
 from p2pmods.go.gocmd.settings import env_file
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ import trio
 
 from p2pmods.cli.installer.service.log_file import LOG_FILE
 from p2pmods.cli.installer.service.managers import service_manager
-from p2pmods.config.sources import default_data
+from p2pmods.config.settings.sources import default_data
 from tests.cli.sandbox import GREET, Sandbox
 from tests.smoke.installation import go_settings_file, own_directories, read_go_settings, signs_of_installation
 from tests.smoke.users import SmokeFailure, User, make_founder, make_teammate

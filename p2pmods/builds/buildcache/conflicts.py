@@ -17,7 +17,7 @@ import trio
 from p2pmods.base.concurrency.supervision import open_tasks
 from p2pmods.base.errors import PeerError
 from p2pmods.base.util.token_bucket import PeerRateLimiter
-from p2pmods.config.network_policy import Purpose
+from p2pmods.config.settings.network_policy import Purpose
 from p2pmods.protocol.buildcache import AttestationConflict, sign_attestations
 from p2pmods.protocol.wire.codec import evolve
 from p2pmods.proxy.alarms.kinds import build_conflict_id, conflicting_builders

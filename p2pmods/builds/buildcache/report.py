@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import StoreError
 from p2pmods.builds.buildcache.index import BuildCacheIndex
-from p2pmods.config.build_cache_switch import is_on
+from p2pmods.config.state.build_cache_switch import is_on
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -27,8 +27,8 @@ from p2pmods.builds.buildcache.report import traffic_report
 from p2pmods.builds.buildcache.reproducibility_check import SourceChecker, Verdict
 from p2pmods.builds.buildcache.server import BuildCacheServer
 from p2pmods.builds.buildcache.teammate_client import BuildCacheClient
-from p2pmods.config.build_cache_switch import FILE_NAME, is_on
-from p2pmods.config.network_policy import NetworkPolicy, Purpose
+from p2pmods.config.settings.network_policy import NetworkPolicy, Purpose
+from p2pmods.config.state.build_cache_switch import FILE_NAME, is_on
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.mesh.membership.fallback_peers import neighbors
 from p2pmods.mesh.transfer.byte_counts import ByteCounts

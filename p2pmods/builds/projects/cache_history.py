@@ -20,7 +20,7 @@ import structlog
 
 from p2pmods.base.system.files import modified_at
 from p2pmods.base.system.state_files import BrokenFile, read_json
-from p2pmods.config.secret_files import write_private_json
+from p2pmods.config.state.secret_files import write_private_json
 from p2pmods.go.gomod.module import FileKind
 
 if TYPE_CHECKING:

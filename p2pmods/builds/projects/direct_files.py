@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError
 from p2pmods.base.system.ci import is_ci_job
-from p2pmods.config.self_address import SelfAddresses
-from p2pmods.config.setup_record import read_setup_record
-from p2pmods.config.values import Address
+from p2pmods.config.settings.self_address import SelfAddresses
+from p2pmods.config.state.setup_record import read_setup_record
+from p2pmods.config.values.values import Address
 from p2pmods.go.gocmd.build_mode import WRAPPER_PROXY
 from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gocmd.settings import GoSettings

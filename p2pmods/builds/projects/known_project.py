@@ -13,7 +13,7 @@ from p2pmods.protocol.replication.needs import Need
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from p2pmods.config.private_lists import PrivateLists
+    from p2pmods.config.values.private_lists import PrivateLists
     from p2pmods.go.gocmd.build_mode import BuildMode
     from p2pmods.go.gomod.go_line import GoLine
 

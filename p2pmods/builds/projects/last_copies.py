@@ -18,7 +18,7 @@ from p2pmods.base.errors import StoreError, describe_error
 from p2pmods.base.system.state_files import BrokenFile, DamagedFile, read_json
 from p2pmods.builds.projects.known_project import distinct
 from p2pmods.builds.projects.last_needs import MERGED, PUBLISHED, Entry, LastNeeds, Owner, Sighting, State
-from p2pmods.config.secret_files import write_private_json
+from p2pmods.config.state.secret_files import write_private_json
 from p2pmods.protocol.replication.needs import MAX_NAME, Need
 from p2pmods.store.deletion_rule import Demand, Interest
 

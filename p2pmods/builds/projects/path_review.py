@@ -23,9 +23,9 @@ from p2pmods.base.system.files import read_regular
 from p2pmods.builds.projects.known_caches import caches_of
 from p2pmods.builds.projects.licenses import is_open_source, unlicensed_in_vendor
 from p2pmods.builds.projects.registry import has_proxy
-from p2pmods.config.private_lists import PrivateLists, has_sumdb_mark, orders_of
-from p2pmods.config.proxy_order import ProxyOrder
-from p2pmods.config.team_patterns import subtract_patterns
+from p2pmods.config.values.private_lists import PrivateLists, has_sumdb_mark, orders_of
+from p2pmods.config.values.proxy_order import ProxyOrder
+from p2pmods.config.values.team_patterns import subtract_patterns
 from p2pmods.go.gomod.info import MAX_INFO, parse_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.builds.projects.registry import KnownProject, Projects
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.go.gocmd.project import Project
     from p2pmods.proxy.ingest.public_paths import PublicPaths
     from p2pmods.store.module_cache import Clone, ModuleCache

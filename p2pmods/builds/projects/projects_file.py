@@ -21,7 +21,7 @@ from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.builds.projects.exclusions import Exclusion, Exclusions
 from p2pmods.builds.projects.known_project import ID_SIZE, UNREAD, BuildSettings, Committed, KnownProject, Licenses
 from p2pmods.builds.projects.location import Location
-from p2pmods.config.private_lists import decode_lists, encode_lists
+from p2pmods.config.values.private_lists import decode_lists, encode_lists
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gomod.go_line import GoLine
 from p2pmods.go.gomod.patterns import Patterns

@@ -27,8 +27,8 @@ from p2pmods.builds.projects.location import UNKNOWN, Location, locate, real_pat
 from p2pmods.builds.projects.needs import Needs
 from p2pmods.builds.projects.overflow import beyond_limits
 from p2pmods.builds.projects.projects_file import ProjectsFile, Saved
-from p2pmods.config.private_lists import without_goproxy
-from p2pmods.config.proxy_order import UPSTREAM, ProxyOrder
+from p2pmods.config.values.private_lists import without_goproxy
+from p2pmods.config.values.proxy_order import UPSTREAM, ProxyOrder
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.protocol.replication.needs import (
     MAX_NEEDS,
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
     from p2pmods.builds.projects.known_project import Licenses
     from p2pmods.builds.projects.limits import ProjectLimits
-    from p2pmods.config.private_lists import PrivateLists
+    from p2pmods.config.values.private_lists import PrivateLists
     from p2pmods.go.gocmd.arguments import GoCommand
     from p2pmods.go.gomod.go_line import GoLine
     from p2pmods.go.gomod.module import ModuleVersion

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.last_copies import LastCopies
     from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.builds.projects.used_files import UsedFiles
-    from p2pmods.config.private_lists import PrivateLists
+    from p2pmods.config.values.private_lists import PrivateLists
     from p2pmods.go.gocmd.build_mode import BuildMode
     from p2pmods.go.gomod.module import FileKey, ModuleVersion
     from p2pmods.proxy.fetch.cache_contents import LocalFiles

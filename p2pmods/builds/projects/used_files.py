@@ -25,8 +25,8 @@ from p2pmods.base.util.listeners import Listeners
 from p2pmods.builds.projects.location import UNKNOWN, Location, locate, real_path
 from p2pmods.builds.projects.module_graph import find_tool, graph_of, tool_files
 from p2pmods.builds.projects.project_read_threads import read_all
-from p2pmods.config.private_lists import PrivateLists, decode_lists, encode_lists, without_goproxy
-from p2pmods.config.secret_files import write_private_json
+from p2pmods.config.state.secret_files import write_private_json
+from p2pmods.config.values.private_lists import PrivateLists, decode_lists, encode_lists, without_goproxy
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.protocol.replication.needs import MAX_NAME, Need, parse_need
 

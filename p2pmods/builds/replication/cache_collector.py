@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.builds.projects.path_review import PathReview
     from p2pmods.builds.replication.cache_needs import CacheNeeds
-    from p2pmods.config.privacy import Privacy, PrivacyDecision
+    from p2pmods.config.privacy.privacy import Privacy, PrivacyDecision
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.protocol.replication.needs import Need
     from p2pmods.proxy.ingest.ingester import Ingester

@@ -27,8 +27,8 @@ from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import P2pmodsError, StoreError, describe_error
 from p2pmods.builds.projects.cache_writer import CacheBeingCleaned, CacheWriter, read_chunks
 from p2pmods.builds.sessions.client_process import is_cleaning_module_cache
-from p2pmods.config.off_record import is_off
 from p2pmods.config.policy.marks import VersionRefused
+from p2pmods.config.state.off_record import is_off
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.store.module_cache import is_placeholder_file
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from p2pmods.builds.projects.direct_files import GoRoutes
     from p2pmods.builds.projects.registry import KnownProject, Projects
-    from p2pmods.config.private_lists import PrivateLists
+    from p2pmods.config.values.private_lists import PrivateLists
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.go.gomod.patterns import Patterns
     from p2pmods.protocol.replication.needs import Need

@@ -12,7 +12,7 @@ from p2pmods.base.system.files import modified_at
 from p2pmods.builds.projects.cache_history import CacheHistory
 from p2pmods.builds.projects.direct_files import GoRoute
 from p2pmods.builds.replication.cache_needs import CacheNeeds, find_cache_needs
-from p2pmods.config.private_lists import command_lists
+from p2pmods.config.values.private_lists import command_lists
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.module import FileKey, FileKind
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.placeholders import PlaceholderCleaner
     from p2pmods.builds.projects.registry import Projects
     from p2pmods.builds.projects.used_files import UsedFiles
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.go.gocmd.arguments import GoCommand
     from p2pmods.proxy.ingest.fetch_result import FetchResult
     from p2pmods.store.store import Store

@@ -19,7 +19,7 @@ from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import MalformedData, PeerError, PeerRefused
 from p2pmods.builds.replication.team import LOG_START, Neighbor, Team, read_catalogs, write_catalogs
-from p2pmods.config.joined_swarms import is_successor
+from p2pmods.config.state.joined_swarms import is_successor
 from p2pmods.protocol.replication.catalogs import MEMBER_QUOTA, ProjectSet
 from p2pmods.protocol.replication.messages import (
     MAX_MEMBERS,

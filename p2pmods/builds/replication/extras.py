@@ -12,8 +12,8 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.location import Location
     from p2pmods.builds.projects.registry import Projects
     from p2pmods.builds.projects.used_files import UsedFiles
-    from p2pmods.config.privacy import Privacy, PrivacyDecision
-    from p2pmods.config.private_lists import PrivateLists
+    from p2pmods.config.privacy.privacy import Privacy, PrivacyDecision
+    from p2pmods.config.values.private_lists import PrivateLists
     from p2pmods.protocol.replication.needs import Need
 
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.problems import Code, Problem
-from p2pmods.config.network_policy import NetworkPolicy, Purpose
+from p2pmods.config.settings.network_policy import NetworkPolicy, Purpose
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

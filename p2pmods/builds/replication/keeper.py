@@ -53,8 +53,8 @@ if TYPE_CHECKING:
     from p2pmods.builds.replication.extras import Extras
     from p2pmods.builds.replication.gate import CopyGate
     from p2pmods.builds.replication.teammates import Teammates
-    from p2pmods.config.privacy import Privacy, PrivacyDecision
-    from p2pmods.config.private_lists import PrivateLists
+    from p2pmods.config.privacy.privacy import Privacy, PrivacyDecision
+    from p2pmods.config.values.private_lists import PrivateLists
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.proxy.fetch.fetcher import Fetcher
     from p2pmods.proxy.ingest.prover import Prover

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.builds.replication.extras import Extras
     from p2pmods.builds.replication.toolchains import Toolchains
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.go.gomod.go_line import GoLine
     from p2pmods.protocol.replication.messages import Catalog
     from p2pmods.sources.sumdb_client.interface import SumdbClient

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 
 from p2pmods.base.system.state_files import BrokenFile, read_json
-from p2pmods.config.secret_files import write_private_json
+from p2pmods.config.state.secret_files import write_private_json
 from p2pmods.mesh.team.roster import catalogs_path, read_roster
 from p2pmods.protocol.replication.catalogs import Catalogs, ProjectSet
 from p2pmods.protocol.replication.messages import ID_SIZE, Catalog, Cursor

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from p2pmods.builds.projects.last_needs import LastNeeds, Sighting
     from p2pmods.builds.replication.team import Team
-    from p2pmods.config.joined_swarms import PrivateSwarm
+    from p2pmods.config.state.joined_swarms import PrivateSwarm
     from p2pmods.protocol.replication.catalogs import Catalogs
     from p2pmods.protocol.replication.messages import Catalog
 

@@ -22,7 +22,7 @@ from p2pmods.base.concurrency.backoff import Backoff
 from p2pmods.base.concurrency.request_context import FetchPurpose, working_for
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import StoreError
-from p2pmods.config.network_policy import Purpose
+from p2pmods.config.settings.network_policy import Purpose
 from p2pmods.protocol.replication.needs import Need
 from p2pmods.sources.upstream.blocked_versions import MAX_CONTROL_ZIPS, Availability, Controls
 from p2pmods.store.index.zip_checks import ZipCheck
@@ -34,9 +34,9 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.last_copies import LastCopies
     from p2pmods.builds.projects.registry import Projects
     from p2pmods.builds.replication.gate import CopyGate
-    from p2pmods.config.network_policy import NetworkPolicy
-    from p2pmods.config.privacy import Privacy
-    from p2pmods.config.private_lists import PrivateLists
+    from p2pmods.config.privacy.privacy import Privacy
+    from p2pmods.config.settings.network_policy import NetworkPolicy
+    from p2pmods.config.values.private_lists import PrivateLists
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.proxy.fetch.limits import PolicyLimits
     from p2pmods.proxy.fetch.upstream_block_check import UpstreamBlockCheck

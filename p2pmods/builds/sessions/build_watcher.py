@@ -43,7 +43,7 @@ from p2pmods.builds.sessions.build_start_detector import (
 )
 from p2pmods.builds.sessions.client_process import is_alive
 from p2pmods.builds.sessions.session import TOKEN_PREFIX
-from p2pmods.config.private_lists import lists_from_go_env
+from p2pmods.config.values.private_lists import lists_from_go_env
 from p2pmods.go.gocmd.arguments import GoCommand
 from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gocmd.settings import GoSettings, env_file
@@ -59,8 +59,8 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.builds.sessions.build_processes import RunningBuild
     from p2pmods.builds.sessions.go_sessions import GoSessions
-    from p2pmods.config.privacy import Privacy
-    from p2pmods.config.self_address import SelfAddresses
+    from p2pmods.config.privacy.privacy import Privacy
+    from p2pmods.config.settings.self_address import SelfAddresses
 
 _START_DELAY: Final = 0.005  # seconds in which a new `go` command applies `-C`, and one such as `go env` exits
 

@@ -47,9 +47,9 @@ from p2pmods.builds.sessions.client_process import (
 )
 from p2pmods.builds.sessions.session import Access, Session
 from p2pmods.builds.sessions.session_stats import SessionStats
-from p2pmods.config.private_lists import command_lists, has_sumdb_mark, shell_lists, sumdb_mark
-from p2pmods.config.self_address import FALLBACK_MARK, SelfAddresses
-from p2pmods.config.values import Address
+from p2pmods.config.settings.self_address import FALLBACK_MARK, SelfAddresses
+from p2pmods.config.values.private_lists import command_lists, has_sumdb_mark, shell_lists, sumdb_mark
+from p2pmods.config.values.values import Address
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gocmd.intent import Intent
@@ -80,8 +80,8 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.used_files import UsedFiles
     from p2pmods.builds.sessions.session import SessionRegistry
     from p2pmods.config import Config
-    from p2pmods.config.privacy import Privacy
-    from p2pmods.config.private_lists import PrivateLists
+    from p2pmods.config.privacy.privacy import Privacy
+    from p2pmods.config.values.private_lists import PrivateLists
     from p2pmods.go.gocmd.arguments import GoCommand
     from p2pmods.go.gocmd.project import GoFiles, Project
     from p2pmods.go.gomod.module import FileKey

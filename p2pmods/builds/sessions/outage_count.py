@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.builds.sessions.session import Session
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.proxy.ingest.fetch_result import FetchResult
     from p2pmods.sources.upstream.goproxy_list import Upstream
     from p2pmods.store.savings import Savings

@@ -25,7 +25,7 @@ from p2pmods.base.errors import HashMismatch
 from p2pmods.base.util.listeners import Listeners
 from p2pmods.builds.projects.location import UNKNOWN, Location
 from p2pmods.builds.sessions.session_stats import SessionStats
-from p2pmods.config.tokens import API_TOKEN_NAME
+from p2pmods.config.state.tokens import API_TOKEN_NAME
 from p2pmods.go.gocmd.upgrades import NO_UPGRADES, Upgrades
 from p2pmods.go.gomod.module import FileKind
 
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from p2pmods.base.system.exit_status import ExitWatch
     from p2pmods.builds.projects.limits import SessionLimits
     from p2pmods.builds.sessions.client_process import Obstacle
-    from p2pmods.config.private_lists import PrivateLists
+    from p2pmods.config.values.private_lists import PrivateLists
     from p2pmods.go.gomod.h1 import GoSum
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.proxy.fetch.prefetch_plan import PrefetchPlan

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
         SessionCounts,
         SourceCounts,
     )
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.proxy.ingest.fetch_result import FetchFailed, FetchResult
 
 _DENIED_ADVICE: Final = "check the module path and version, and that the upstream allows you to download it"

@@ -19,7 +19,7 @@ from p2pmods.cli.client.limits import LIMITS, CommandLimits
 from p2pmods.cli.client.older_nodes import add_codes
 from p2pmods.cli.client.typed_client import TypedClient
 from p2pmods.cli.terminal.output import with_retry_hint
-from p2pmods.config.data_directory import read_node_json
+from p2pmods.config.state.data_directory import read_node_json
 from p2pmods.go.gomod.server_url import parse_url
 
 if TYPE_CHECKING:

@@ -32,8 +32,8 @@ from p2pmods.cli.client.settings_and_store import data_directory_from_flags
 from p2pmods.cli.installer.service.activation import activate
 from p2pmods.cli.terminal.output import warn
 from p2pmods.cli.terminal.progress import waiting
-from p2pmods.config.settings import BY_KEY
-from p2pmods.config.sources import contains_secret
+from p2pmods.config.settings.settings import BY_KEY
+from p2pmods.config.settings.sources import contains_secret
 from p2pmods.store.datadir.node_leases import NodeLease, is_leased
 
 if TYPE_CHECKING:

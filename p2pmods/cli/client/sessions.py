@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.reports.sessions import ProgressReport, ServedReport, SessionReport
     from p2pmods.cli.client.control_api import RunningNode
-    from p2pmods.config.private_lists import PrivateLists
+    from p2pmods.config.values.private_lists import PrivateLists
     from p2pmods.go.gocmd.build_mode import BuildMode
     from p2pmods.go.gocmd.project import Project
     from p2pmods.go.gomod.h1 import GoSum

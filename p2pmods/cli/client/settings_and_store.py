@@ -45,7 +45,7 @@ def load_settings(flags: Mapping[str, object], *, show_notices: bool = True) -> 
 def inherited_flags(flags: Mapping[str, object]) -> dict[str, object]:
     """Return the service's settings that apply to a command with `flags`, in the form of flags."""
     from p2pmods.cli.installer.service.settings import settings_for
-    from p2pmods.config.sources import from_environment, from_flags
+    from p2pmods.config.settings.sources import from_environment, from_flags
 
     settings = settings_for(data_directory_from_flags(flags))
     if settings is None:
@@ -62,7 +62,7 @@ def load_service_settings(settings: ServiceSettings, flags: Mapping[str, object]
 
 
 def _load(flags: Mapping[str, object], environ: Mapping[str, str]) -> Config:
-    from p2pmods.config.load import GO_KEYS, load_config
+    from p2pmods.config.settings.load import GO_KEYS, load_config
     from p2pmods.go.gocmd.run_go import go_env_reader
 
     return load_config(flags, environ, go_env_reader(GO_KEYS, environ))
@@ -85,7 +85,7 @@ def data_directory_from_flags(flags: Mapping[str, object]) -> Path:
     owner when it ends.
     """
     from p2pmods.cli.broken_files import tolerate_broken_files
-    from p2pmods.config.sources import find_data_directory
+    from p2pmods.config.settings.sources import find_data_directory
 
     is_checking = tolerate_broken_files()
     data = find_data_directory({"data": flags.get("data")}, os.environ)
@@ -116,9 +116,9 @@ def _remember_shell_patterns_later(data: Path) -> None:
 
 def _check_tokens(flags: Mapping[str, object]) -> None:
     """Report a broken tokens file, which the command has no other reason to read."""
-    from p2pmods.config.broken_files import read_or_tolerate
-    from p2pmods.config.load import load_tokens_path
-    from p2pmods.config.tokens import read_tokens
+    from p2pmods.config.settings.load import load_tokens_path
+    from p2pmods.config.state.broken_files import read_or_tolerate
+    from p2pmods.config.state.tokens import read_tokens
 
     with contextlib.suppress(UserError):  # The command itself reports an invalid setting.
         read_or_tolerate(read_tokens, load_tokens_path({**flags, **inherited_flags(flags)}, os.environ))
@@ -126,7 +126,7 @@ def _check_tokens(flags: Mapping[str, object]) -> None:
 
 def point_hints_at(data: Path) -> None:
     """Make the commands that hints suggest address the node on `data`."""
-    from p2pmods.config.sources import node_selector
+    from p2pmods.config.settings.sources import node_selector
 
     set_node_selector(*node_selector(data, os.environ))
 

@@ -29,13 +29,13 @@ from p2pmods.builds.projects.used_files import UsedFiles
 from p2pmods.cli.client.control_api import NodeRefused
 from p2pmods.cli.client.settings_and_store import NoStore, load_settings
 from p2pmods.cli.client.typed_client import TypedClient
-from p2pmods.config.broken_files import read_or_tolerate
-from p2pmods.config.joined_swarms import read_joined_swarms, read_memberships
 from p2pmods.config.policy.rules import Rules
-from p2pmods.config.privacy import Privacy
-from p2pmods.config.rule_reloading import TeamRestrictions
-from p2pmods.config.team_document import read_documents, with_policy_copies
-from p2pmods.config.team_paths import SharedPaths
+from p2pmods.config.privacy.privacy import Privacy
+from p2pmods.config.privacy.team_paths import SharedPaths
+from p2pmods.config.settings.rule_reloading import TeamRestrictions
+from p2pmods.config.state.broken_files import read_or_tolerate
+from p2pmods.config.state.joined_swarms import read_joined_swarms, read_memberships
+from p2pmods.config.state.team_document import read_documents, with_policy_copies
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.node.control.commands import SwarmControl  # noqa: TC001  # The import also adds that module's routes.
 from p2pmods.node.control.route_table import ROUTES, ControlRequest, UnknownResource

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from p2pmods.base.errors import UserError, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.terminal.output import warn
-from p2pmods.config.data_directory import read_node_json
+from p2pmods.config.state.data_directory import read_node_json
 from p2pmods.version import installed_version, is_older
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ def describe_mismatch(running: str) -> str:
 def upgrade_hint(data: Path) -> str:
     """Return the advice on completing an upgrade, as in docs/reference/upgrading.md."""
     from p2pmods.cli.installer.service.settings import settings_for
-    from p2pmods.config.setup_record import FILE_NAME
+    from p2pmods.config.state.setup_record import FILE_NAME
     from p2pmods.store.datadir.node_leases import is_leased
 
     is_set_up = settings_for(data) is not None and (data / FILE_NAME).exists()

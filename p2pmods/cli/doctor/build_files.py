@@ -12,7 +12,7 @@ from p2pmods.base.errors import describe_error
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.files import read_regular
 from p2pmods.cli.doctor.project_checks import collect_findings, known_projects
-from p2pmods.config.pattern_normalization import is_via_node
+from p2pmods.config.values.pattern_normalization import is_via_node
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.node.control.health import Finding, failed, notice
 

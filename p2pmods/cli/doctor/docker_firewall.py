@@ -12,7 +12,7 @@ from p2pmods.base.problems import Problem
 from p2pmods.base.suggested_commands import quoted
 from p2pmods.base.system.files import modified_at
 from p2pmods.cli.doctor.finding import passed, skipped
-from p2pmods.config import docker
+from p2pmods.config.settings import docker
 from p2pmods.node.control.health import failed, notice
 
 if TYPE_CHECKING:

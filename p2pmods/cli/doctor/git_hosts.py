@@ -12,8 +12,8 @@ from p2pmods.cli.doctor.finding import passed, skipped
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.output import plural
 from p2pmods.cli.terminal.progress import waiting
-from p2pmods.config.pattern_normalization import is_via_node
-from p2pmods.config.team_patterns import NO_PATTERNS
+from p2pmods.config.values.pattern_normalization import is_via_node
+from p2pmods.config.values.team_patterns import NO_PATTERNS
 from p2pmods.go.gocmd.arguments import plain_build
 from p2pmods.go.gocmd.run_go import find_real_go
 from p2pmods.go.gocmd.settings import GoSettings

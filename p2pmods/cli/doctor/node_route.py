@@ -19,8 +19,8 @@ from p2pmods.cli.doctor.finding import skipped
 from p2pmods.cli.doctor.project_checks import collect_findings, known_projects
 from p2pmods.cli.installer.go.goprivate import team_patterns
 from p2pmods.cli.terminal.output import first_few
-from p2pmods.config.pattern_normalization import is_via_node
-from p2pmods.config.team_patterns import join_patterns
+from p2pmods.config.values.pattern_normalization import is_via_node
+from p2pmods.config.values.team_patterns import join_patterns
 from p2pmods.go.gocmd.project import find_go_files
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.patterns import Patterns

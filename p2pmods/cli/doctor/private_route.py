@@ -9,7 +9,7 @@ from p2pmods.base.errors import UserError, printable, problem_of
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.doctor.finding import passed, skipped
 from p2pmods.cli.installer.go.goprivate import shared_via_git, team_patterns
-from p2pmods.config.team_patterns import subtract_patterns
+from p2pmods.config.values.team_patterns import subtract_patterns
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.health import Finding, failed

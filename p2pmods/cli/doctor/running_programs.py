@@ -12,7 +12,7 @@ from p2pmods.base.errors import UserError
 from p2pmods.cli.client.control_api import read_node_file
 from p2pmods.cli.installer.go.editor import read_env_file
 from p2pmods.cli.installer.go.open_programs import SavedSettings, outdated_programs
-from p2pmods.config.setup_record import read_setup_record
+from p2pmods.config.state.setup_record import read_setup_record
 from p2pmods.go.gocmd.settings import env_file
 from p2pmods.node.control.health import Finding, failed, notice
 

@@ -21,8 +21,8 @@ from p2pmods.cli.installer.service import lifecycle, lingering
 from p2pmods.cli.installer.service.settings import settings_for
 from p2pmods.cli.installer.service_plan import start_service
 from p2pmods.cli.installer.wanted import Goal
-from p2pmods.config import off_record
-from p2pmods.config.data_directory import make_data_directory
+from p2pmods.config.state import off_record
+from p2pmods.config.state.data_directory import make_data_directory
 
 if TYPE_CHECKING:
     from collections.abc import Callable

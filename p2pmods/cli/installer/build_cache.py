@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.errors import UserError, describe_error
 from p2pmods.cli.installer.rollback import Rollback, overwrite
 from p2pmods.cli.terminal.output import plural
-from p2pmods.config.build_cache_switch import (
+from p2pmods.config.state.build_cache_switch import (
     FILE_NAME,
     GoflagsEdit,
     disable,

@@ -30,12 +30,12 @@ from p2pmods.cli.client.settings_and_store import data_directory_from_flags, inh
 from p2pmods.cli.installer.service.activation import can_be_held, held_address
 from p2pmods.cli.installer.service.settings import settings_for, write_settings
 from p2pmods.cli.terminal.output import echo_err, warn
-from p2pmods.config.data_directory import make_data_directory
-from p2pmods.config.off_record import read_off_record
-from p2pmods.config.saved_port import LISTEN_PORT_FILE, read_port
-from p2pmods.config.setup_record import new_strict_token, read_setup_record
-from p2pmods.config.sources import collect, default_data
-from p2pmods.config.values import DEFAULT_HOST, DEFAULT_PORT, Address
+from p2pmods.config.settings.sources import collect, default_data
+from p2pmods.config.state.data_directory import make_data_directory
+from p2pmods.config.state.off_record import read_off_record
+from p2pmods.config.state.saved_port import LISTEN_PORT_FILE, read_port
+from p2pmods.config.state.setup_record import new_strict_token, read_setup_record
+from p2pmods.config.values.values import DEFAULT_HOST, DEFAULT_PORT, Address
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.node.control.verdict import go_report
 from p2pmods.store.datadir import identity_file

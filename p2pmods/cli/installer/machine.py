@@ -12,12 +12,12 @@ from p2pmods.base.errors import UserError
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.installer.go.editor import GoState, read_state
 from p2pmods.cli.installer.go.goprivate import team_paths
-from p2pmods.config.off_record import OffRecord, read_off_record
+from p2pmods.config.state.off_record import OffRecord, read_off_record
 
 if TYPE_CHECKING:
     from p2pmods.config import Config
-    from p2pmods.config.setup_record import PrivateVia, SetupRecord
-    from p2pmods.config.team_paths import SharedPaths
+    from p2pmods.config.privacy.team_paths import SharedPaths
+    from p2pmods.config.state.setup_record import PrivateVia, SetupRecord
 
 
 @dataclass(frozen=True)

@@ -12,7 +12,7 @@ from p2pmods.cli.installer.go.goproxy import redacted_command
 from p2pmods.cli.installer.machine import Machine
 from p2pmods.cli.installer.service_plan import START_STEP, ServicePlan, plan_saved_service
 from p2pmods.cli.installer.wanted import Goal, derive
-from p2pmods.config.setup_record import FILE_NAME
+from p2pmods.config.state.setup_record import FILE_NAME
 
 if TYPE_CHECKING:
     from pathlib import Path

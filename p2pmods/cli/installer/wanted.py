@@ -12,14 +12,14 @@ from p2pmods.base.errors import MalformedData, UserError
 from p2pmods.cli.installer.go.editor import GoState, Wanted
 from p2pmods.cli.installer.go.goprivate import hides_go_environment, node_route_obstacle
 from p2pmods.cli.installer.go.goproxy import node_url
-from p2pmods.config.pattern_normalization import (
+from p2pmods.config.settings.self_address import FALLBACK_MARK, SelfAddresses, with_upstream
+from p2pmods.config.state.setup_record import PrivateVia, SetupRecord, new_strict_token
+from p2pmods.config.values.pattern_normalization import (
     has_users_patterns,
     is_via_node,
     split_via_node,
 )
-from p2pmods.config.self_address import FALLBACK_MARK, SelfAddresses, with_upstream
-from p2pmods.config.setup_record import PrivateVia, SetupRecord, new_strict_token
-from p2pmods.config.team_patterns import (
+from p2pmods.config.values.team_patterns import (
     NO_PATTERNS,
     overbroad_pattern_error,
     overlaps,

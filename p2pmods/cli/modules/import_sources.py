@@ -27,7 +27,7 @@ from p2pmods.base.errors import (
     printable,
 )
 from p2pmods.cli.modules.proxy_tree import ProxyTree
-from p2pmods.config.bucket_url import parse_bucket_url
+from p2pmods.config.values.bucket_url import parse_bucket_url
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, unescape_path, unescape_version
 from p2pmods.sources.upstream.file_url import fetch_from_directory, file_path
 from p2pmods.store.datadir.layout import VERSIONS_DIR

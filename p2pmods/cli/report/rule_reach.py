@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 from p2pmods.base.errors import printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.terminal.output import plural, table
-from p2pmods.config.machine_labels import node_label
 from p2pmods.config.policy.rules import Rules
-from p2pmods.config.team_patterns import split_patterns
+from p2pmods.config.values.machine_labels import node_label
+from p2pmods.config.values.team_patterns import split_patterns
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.verdict import direct_patterns
@@ -18,7 +18,7 @@ from p2pmods.node.control.verdict import direct_patterns
 if TYPE_CHECKING:
     from p2pmods.base.reports.team import TeamMember, TeamReport
     from p2pmods.config import Config
-    from p2pmods.config.team_policy import TeamPolicy
+    from p2pmods.config.values.team_policy import TeamPolicy
 
 
 def local_rule_hints(config: Config) -> list[str]:

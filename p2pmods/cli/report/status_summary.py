@@ -30,7 +30,7 @@ from p2pmods.cli.terminal.output import (
     size,
     table,
 )
-from p2pmods.config.team_patterns import subtract_patterns
+from p2pmods.config.values.team_patterns import subtract_patterns
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.outage import abridged, names_by_readiness
 from p2pmods.node.control.verdict import git_outage_advice, shared_patterns, teams

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.errors import UserError
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.util.addresses import parse_ip
-from p2pmods.config.saved_port import read_port
-from p2pmods.config.values import PEER_PORT, Address
+from p2pmods.config.state.saved_port import read_port
+from p2pmods.config.values.values import PEER_PORT, Address
 from p2pmods.store.datadir import fs
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from p2pmods.protocol.roles.discovery_effort import FAST_DIAL_INTERVAL, Discover
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.config.values import Address
+    from p2pmods.config.values.values import Address
     from p2pmods.protocol.wire.entropy import Entropy
 
 # concurrent dials

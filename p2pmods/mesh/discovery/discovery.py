@@ -18,7 +18,7 @@ from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.errors import P2pmodsError, PeerError
 from p2pmods.base.util.addresses import parse_ip
 from p2pmods.base.util.bounded_dict import BoundedDict
-from p2pmods.config.values import PEER_PORT, TEAM_PORT, Address
+from p2pmods.config.values.values import PEER_PORT, TEAM_PORT, Address
 from p2pmods.mesh.discovery.candidates import AddressSource, Candidates, DialAttempt
 from p2pmods.mesh.discovery.known_peers import MAX_MEMBERS, KnownPeer, KnownPeers, save_or_log
 from p2pmods.mesh.links.connection import OtherSecret

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.config.values import Address
+from p2pmods.config.values.values import Address
 from p2pmods.sources.upstream.net.dial import NameResolver
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ import ifaddr
 from p2pmods.base.system.battery import on_mains
 from p2pmods.base.system.files import open_for_reading
 from p2pmods.base.util.addresses import parse_ip
-from p2pmods.config.values import Address
+from p2pmods.config.values.values import Address
 from p2pmods.mesh.discovery.os_adapter_details import Adapter, macos_functional_type, windows_adapters
 from p2pmods.protocol.identity.records import MAINS, MAX_ENDPOINTS, WIRED, Endpoint
 

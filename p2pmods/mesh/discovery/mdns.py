@@ -25,7 +25,7 @@ from p2pmods.base.errors import MalformedData, describe_error
 from p2pmods.base.system import macos
 from p2pmods.base.util.addresses import parse_ip
 from p2pmods.base.util.token_bucket import TokenBucket
-from p2pmods.config.values import Address
+from p2pmods.config.values.values import Address
 from p2pmods.protocol.identity.key import public_key_from_id
 from p2pmods.protocol.roles.discovery_effort import DiscoveryEffort
 

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-    from p2pmods.config.values import Address
+    from p2pmods.config.values.values import Address
     from p2pmods.mesh.links.incoming_request import Handler
     from p2pmods.mesh.links.limits import LinkLimits
     from p2pmods.protocol.identity.records import Endpoint

@@ -25,7 +25,7 @@ from p2pmods.protocol.wire.tls import TlsMachine, reject_truncation
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-    from p2pmods.config.values import Address
+    from p2pmods.config.values.values import Address
     from p2pmods.protocol.identity.records import Endpoint
     from p2pmods.protocol.identity.swarm import Swarm
 

@@ -15,8 +15,8 @@ import trio
 from p2pmods import __version__
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.util.bounded_dict import BoundedDict
-from p2pmods.config.machine_labels import FILE_NAME, name_from_hostname, read_names, unambiguous_names
-from p2pmods.config.secret_files import write_private_json
+from p2pmods.config.state.secret_files import write_private_json
+from p2pmods.config.values.machine_labels import FILE_NAME, name_from_hostname, read_names, unambiguous_names
 from p2pmods.mesh.messages import Identify
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.config.team_document import read_document
+from p2pmods.config.state.team_document import read_document
 from p2pmods.mesh.links.pool import Links, Trial
 from p2pmods.mesh.sharing_policy import OPEN_ACCESS, PeerRights
 
@@ -23,9 +23,9 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     from p2pmods.base.concurrency.supervision import Tasks
-    from p2pmods.config.joined_swarms import PrivateSwarm
-    from p2pmods.config.team_document import SavedDocument
-    from p2pmods.config.values import SwarmSetting
+    from p2pmods.config.state.joined_swarms import PrivateSwarm
+    from p2pmods.config.state.team_document import SavedDocument
+    from p2pmods.config.values.values import SwarmSetting
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.team.document_sync import DocumentSync
     from p2pmods.mesh.team.rotation import Rotation, Teams

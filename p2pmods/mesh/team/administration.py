@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError, printable
 from p2pmods.base.suggested_commands import suggest
-from p2pmods.config.joined_swarms import MAX_HOST_LENGTH, MAX_TICKET_ADDRESSES, format_invite, new_secret
-from p2pmods.config.machine_labels import MIN_REVOKED_PREFIX, find_member, node_label
-from p2pmods.config.team_patterns import NO_PATTERNS
-from p2pmods.config.tickets import SEED_SIZE
-from p2pmods.config.values import Address, parse_address
+from p2pmods.config.state.joined_swarms import MAX_HOST_LENGTH, MAX_TICKET_ADDRESSES, format_invite, new_secret
+from p2pmods.config.values.machine_labels import MIN_REVOKED_PREFIX, find_member, node_label
+from p2pmods.config.values.team_patterns import NO_PATTERNS
+from p2pmods.config.values.tickets import SEED_SIZE
+from p2pmods.config.values.values import Address, parse_address
 from p2pmods.mesh.team.rotation import offline_members
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.team.document import MAX_OPEN_TICKETS
@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 
     from p2pmods.base.reports.rotation import RotationReport
     from p2pmods.base.reports.team import IssuedInvite
-    from p2pmods.config.joined_swarms import PrivateSwarm
-    from p2pmods.config.tickets import Ticket
+    from p2pmods.config.state.joined_swarms import PrivateSwarm
+    from p2pmods.config.values.tickets import Ticket
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.team.document_sync import DocumentSync
     from p2pmods.mesh.team.roster import Roster

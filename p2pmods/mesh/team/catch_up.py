@@ -31,7 +31,7 @@ from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from p2pmods.config.values import Address
+    from p2pmods.config.values.values import Address
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.team.roster import Roster

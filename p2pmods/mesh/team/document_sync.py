@@ -27,8 +27,8 @@ from p2pmods.base.concurrency.supervision import open_tasks, supervised
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import MalformedData, PeerError, PeerRefused, UserError, detached, problem_of
 from p2pmods.base.util.bounded_dict import BoundedDict
-from p2pmods.config.joined_swarms import new_secret
-from p2pmods.config.values import parse_address
+from p2pmods.config.state.joined_swarms import new_secret
+from p2pmods.config.values.values import parse_address
 from p2pmods.mesh.membership.fallback_peers import neighbors
 from p2pmods.mesh.team.rotation import ROSTER_REFRESH_INTERVAL, ROTATION_POLL_INTERVAL
 from p2pmods.mesh.team.secret_rotation import (
@@ -59,8 +59,8 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     from p2pmods.base.concurrency.supervision import Tasks
-    from p2pmods.config.joined_swarms import PrivateSwarm
-    from p2pmods.config.values import Address
+    from p2pmods.config.state.joined_swarms import PrivateSwarm
+    from p2pmods.config.values.values import Address
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.mesh import Mesh

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import printable
-from p2pmods.config.machine_labels import node_label
-from p2pmods.config.team_patterns import NO_PATTERNS, subtract_patterns
+from p2pmods.config.values.machine_labels import node_label
+from p2pmods.config.values.team_patterns import NO_PATTERNS, subtract_patterns
 from p2pmods.version import installed_version, short_version
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
         TeamMember,
         TeamReport,
     )
-    from p2pmods.config.joined_swarms import PrivateSwarm
+    from p2pmods.config.state.joined_swarms import PrivateSwarm
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.messages import RouteStatus
     from p2pmods.mesh.team.document_sync import DocumentSync

@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 
 from p2pmods.base.system.state_files import BrokenFile, read_json
-from p2pmods.config.machine_labels import is_machine_name
-from p2pmods.config.secret_files import write_private_json
-from p2pmods.config.team_document import DIRECTORY
+from p2pmods.config.state.secret_files import write_private_json
+from p2pmods.config.state.team_document import DIRECTORY
+from p2pmods.config.values.machine_labels import is_machine_name
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.membership.messages import (

@@ -35,10 +35,10 @@ from p2pmods.base.errors import UserError, printable, problem_of
 from p2pmods.base.problems import Code, Problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.state_files import BrokenFile, read_json
-from p2pmods.config.joined_swarms import PrivateSwarm, is_successor, new_secret
-from p2pmods.config.machine_labels import MIN_REVOKED_PREFIX, find_member, matching_members
-from p2pmods.config.team_document import MAX_FILE_SIZE, document_path, policy_copy_path
-from p2pmods.config.values import SwarmSetting
+from p2pmods.config.state.joined_swarms import PrivateSwarm, is_successor, new_secret
+from p2pmods.config.state.team_document import MAX_FILE_SIZE, document_path, policy_copy_path
+from p2pmods.config.values.machine_labels import MIN_REVOKED_PREFIX, find_member, matching_members
+from p2pmods.config.values.values import SwarmSetting
 from p2pmods.mesh.team.catch_up import CatchUpServer
 from p2pmods.mesh.team.roster import Roster, catalogs_path, read_roster, roster_path, write_roster
 from p2pmods.mesh.team.secret_rotation import (

@@ -12,9 +12,9 @@ import trio
 from p2pmods.base.errors import MalformedData, UserError, problem_of
 from p2pmods.base.problems import Problem
 from p2pmods.base.util.bounded_dict import BoundedDict
-from p2pmods.config.machine_labels import node_label
-from p2pmods.config.team_document import SavedDocument, SavedPolicy, document_path, read_policy_copy
-from p2pmods.config.team_policy import strictest_text
+from p2pmods.config.state.team_document import SavedDocument, SavedPolicy, document_path, read_policy_copy
+from p2pmods.config.values.machine_labels import node_label
+from p2pmods.config.values.team_policy import strictest_text
 from p2pmods.protocol.identity.key import id_from_public_key
 from p2pmods.protocol.team.document import Document
 from p2pmods.protocol.team.entries import MAX_DOCUMENT, MAX_ENTRIES, Standing, decode_entries, encode_entries
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator
     from pathlib import Path
 
-    from p2pmods.config.joined_swarms import PrivateSwarm
+    from p2pmods.config.state.joined_swarms import PrivateSwarm
     from p2pmods.store.index.audit import AuditLog
 
 MAX_JOBS: Final = 4096  # CI jobs whose claims are remembered

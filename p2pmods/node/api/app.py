@@ -13,8 +13,8 @@ from p2pmods.base.errors import MalformedData, printable
 from p2pmods.base.httpd.browser_guard import decode_path, is_host_allowed, is_ip_literal, is_read, is_same_origin
 from p2pmods.base.httpd.message import Response, Upload, text
 from p2pmods.builds.sessions.session import Access, SessionRegistry
-from p2pmods.config.self_address import FALLBACK_MARK
-from p2pmods.config.tokens import API_TOKEN_NAME
+from p2pmods.config.settings.self_address import FALLBACK_MARK
+from p2pmods.config.state.tokens import API_TOKEN_NAME
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.node.api.authentication import CONTAINER, sent_secret
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from p2pmods.base.httpd.parser import Refusal
     from p2pmods.base.httpd.socket_table import SocketEndpoints
     from p2pmods.builds.sessions.go_sessions import GoSessions
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.node.api.authentication import Authenticator
     from p2pmods.node.api.control import ControlApi
     from p2pmods.node.api.module_proxy import ModuleProxyApi

@@ -21,14 +21,14 @@ from p2pmods.base.concurrency.backoff import FailureLog
 from p2pmods.base.httpd.message import Response, text
 from p2pmods.base.system.file_watch import Reloading
 from p2pmods.builds.sessions.session import Access
-from p2pmods.config.tokens import API_TOKEN_NAME, PREFIX, hash_secret, read_tokens
+from p2pmods.config.state.tokens import API_TOKEN_NAME, PREFIX, hash_secret, read_tokens
 from p2pmods.node.api.module_proxy_responses import NO_STORE
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.base.httpd.message import Headers
-    from p2pmods.config.tokens import Token
+    from p2pmods.config.state.tokens import Token
     from p2pmods.store.index.audit import AuditLog
 
 # A server is often its clients' only proxy, so they are all `strict`: a temporary failure is not a 404.

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.builds.sessions.session import Access
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.node.api.module_proxy import ModuleProxyApi
 

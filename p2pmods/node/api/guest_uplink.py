@@ -17,14 +17,14 @@ from p2pmods.base.concurrency.race import Attempt, race
 from p2pmods.base.concurrency.request_context import FetchPurpose, GuestBudget, RequestContext
 from p2pmods.base.concurrency.waiting_clients import as_waiting_client
 from p2pmods.base.errors import NotFound, StoreError
-from p2pmods.config.network_policy import Purpose
+from p2pmods.config.settings.network_policy import Purpose
 from p2pmods.sources.upstream.errors import Unreachable, UpstreamFailed, UpstreamRefused
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
     from contextlib import AbstractContextManager
 
-    from p2pmods.config.network_policy import NetworkPolicy
+    from p2pmods.config.settings.network_policy import NetworkPolicy
     from p2pmods.go.gomod.gosumdb import SumdbSetting
     from p2pmods.node.api.limits import ApiLimits
     from p2pmods.sources.upstream.goproxy_list import Upstream

@@ -41,7 +41,7 @@ from p2pmods.proxy.fetch.prefetch_plan import MAX_PARSED_SIZE
 
 if TYPE_CHECKING:
     from p2pmods.base.httpd.message import Request
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.node.api.guest_uplink import GuestUplink
     from p2pmods.node.api.limits import ApiLimits
     from p2pmods.node.api.public_modules import PublicModulesApi

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.used_files import UsedFiles
     from p2pmods.builds.sessions.outage_count import OutageCount
     from p2pmods.builds.sessions.session import Access, Session
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.node.api.prefix_searches import ModuleRoute
     from p2pmods.proxy.alarms.raising import UnprovenDeliveries
     from p2pmods.proxy.fetch.fetcher import Fetcher

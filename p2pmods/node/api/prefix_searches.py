@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from p2pmods.builds.sessions.session import Access, Session
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.sources.upstream.prefix_search import FindCopy
 
     ModuleRoute = FileRoute | ListRoute | QueryRoute

@@ -62,7 +62,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
 
     from p2pmods.builds.sessions.session import Access
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.node.api.module_proxy import ModuleProxyApi
     from p2pmods.node.api.sumdb import SumdbApi
     from p2pmods.proxy.fetch.recent_failures import RecentFailures

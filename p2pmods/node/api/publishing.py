@@ -16,7 +16,7 @@ from p2pmods.base.httpd.browser_guard import is_same_origin
 from p2pmods.base.httpd.message import Response, text
 from p2pmods.base.httpd.parser import Refusal
 from p2pmods.base.suggested_commands import suggest
-from p2pmods.config.publish_token import read_publish_token
+from p2pmods.config.state.publish_token import read_publish_token
 from p2pmods.go.gomod.info import time_in_utc
 from p2pmods.go.gomod.zipdirectory import MAX_ZIP
 from p2pmods.node.api.authentication import basic_credentials

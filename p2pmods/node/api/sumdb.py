@@ -26,7 +26,7 @@ from p2pmods.sources.upstream.errors import Withheld
 
 if TYPE_CHECKING:
     from p2pmods.builds.sessions.session import Access
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.node.api.routes import SumdbRoute
     from p2pmods.proxy.fetch.recent_failures import RecentFailures
     from p2pmods.sources.sumdb_client.interface import SumdbClient

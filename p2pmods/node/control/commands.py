@@ -16,11 +16,11 @@ from p2pmods.builds.buildcache.report import build_cache_status, who_compiled
 from p2pmods.builds.projects.needs import Needs
 from p2pmods.builds.projects.registry import BuildSettings
 from p2pmods.builds.projects.reports import used_by, users_of
-from p2pmods.config.joined_swarms import PrivateSwarm
-from p2pmods.config.machine_labels import MAX_NAME_LENGTH
 from p2pmods.config.policy.marks import MarkState
-from p2pmods.config.private_lists import MAX_LIST_LENGTH
-from p2pmods.config.values import PUBLIC_SWARM
+from p2pmods.config.state.joined_swarms import PrivateSwarm
+from p2pmods.config.values.machine_labels import MAX_NAME_LENGTH
+from p2pmods.config.values.private_lists import MAX_LIST_LENGTH
+from p2pmods.config.values.values import PUBLIC_SWARM
 from p2pmods.go.gomod.h1 import GoSum
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.alarm_commands import clear_alarms, list_alarms, show_alarm

@@ -20,13 +20,13 @@ from p2pmods.base.problems import Code, Problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system import macos
 from p2pmods.base.util.repositories import describe
-from p2pmods.config.changed_settings import restart_problem
-from p2pmods.config.joined_swarms import read_memberships
-from p2pmods.config.machine_labels import short_id
-from p2pmods.config.pattern_normalization import VIA_NODE
-from p2pmods.config.team_document import read_documents
-from p2pmods.config.team_patterns import join_patterns, subtract_patterns
-from p2pmods.config.values import is_loopback_host
+from p2pmods.config.settings.changed_settings import restart_problem
+from p2pmods.config.state.joined_swarms import read_memberships
+from p2pmods.config.state.team_document import read_documents
+from p2pmods.config.values.machine_labels import short_id
+from p2pmods.config.values.pattern_normalization import VIA_NODE
+from p2pmods.config.values.team_patterns import join_patterns, subtract_patterns
+from p2pmods.config.values.values import is_loopback_host
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.outage import (
     OLD_ANSWER_HINT,

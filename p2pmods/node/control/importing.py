@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.base.reports.modules import ImportPlanReport
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.node.control.publishing import Publisher
     from p2pmods.proxy.ingest.ingester import Ingester

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     )
     from p2pmods.base.reports.sessions import ProviderCounts
     from p2pmods.builds.replication.seed_queue import SeedQueue
-    from p2pmods.config.network_policy import NetworkPolicy
+    from p2pmods.config.settings.network_policy import NetworkPolicy
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.directory.messages import Holding

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import trio
 
 from p2pmods.base.errors import BadRequest, InvalidPath, InvalidVersion, MalformedData, printable
-from p2pmods.config.private_lists import MAX_LIST_LENGTH, PrivateLists
+from p2pmods.config.values.private_lists import MAX_LIST_LENGTH, PrivateLists
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gomod.h1 import GoSum, parse_go_sum
 from p2pmods.go.gomod.module import ModuleVersion

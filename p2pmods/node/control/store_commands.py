@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.projects import ProjectsSummary
     from p2pmods.base.reports.status import StatusReport
     from p2pmods.builds.projects.reports import ProjectReports
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.proxy.fetch.cache_contents import LocalFiles
     from p2pmods.sources.upstream.goproxy_list import Upstream
     from p2pmods.store.store import Store

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
         WhyReport,
     )
     from p2pmods.base.reports.status import BenefitReport, SavedReport, StatusReport, UsageReport
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.store.counts import StoreStatistics
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.savings import PeriodSavings

@@ -9,9 +9,9 @@ import trio
 
 from p2pmods.base.errors import BadRequest
 from p2pmods.config.policy.rules import Rules
-from p2pmods.config.team_policy import parse_policy
-from p2pmods.config.tickets import LABEL, MAX_LIFETIME
-from p2pmods.config.values import parse_peers
+from p2pmods.config.values.team_policy import parse_policy
+from p2pmods.config.values.tickets import LABEL, MAX_LIFETIME
+from p2pmods.config.values.values import parse_peers
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.request_body import Body, invalid_field, rejecting_value_errors
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.reports.team import DeniedNeeds
     from p2pmods.builds.projects.reports import ProjectReports
-    from p2pmods.config.team_policy import TeamPolicy
+    from p2pmods.config.values.team_policy import TeamPolicy
     from p2pmods.mesh.team.administration import Administration
     from p2pmods.protocol.replication.needs import Need
 

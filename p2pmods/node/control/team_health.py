@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.errors import printable
 from p2pmods.base.problems import Code, Problem
 from p2pmods.base.suggested_commands import suggest
-from p2pmods.config.machine_labels import node_label, short_id
-from p2pmods.config.team_document import read_document
+from p2pmods.config.state.team_document import read_document
+from p2pmods.config.values.machine_labels import node_label, short_id
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
     from pathlib import Path
 
     from p2pmods.base.reports.team import MembershipReport, NonMember
-    from p2pmods.config.joined_swarms import PrivateSwarm
+    from p2pmods.config.state.joined_swarms import PrivateSwarm
 
 MAX_LABELS: Final = 10  # machines that one message names
 

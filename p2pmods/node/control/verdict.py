@@ -12,18 +12,18 @@ from urllib.parse import urlsplit
 
 from p2pmods.base.errors import UserError
 from p2pmods.base.suggested_commands import suggest
-from p2pmods.config.off_record import is_off
-from p2pmods.config.pattern_normalization import is_via_node
-from p2pmods.config.self_address import SelfAddresses
-from p2pmods.config.setup_record import read_setup_record
-from p2pmods.config.team_patterns import (
+from p2pmods.config.settings.self_address import SelfAddresses
+from p2pmods.config.state.off_record import is_off
+from p2pmods.config.state.setup_record import read_setup_record
+from p2pmods.config.values.pattern_normalization import is_via_node
+from p2pmods.config.values.team_patterns import (
     intersect_patterns,
     join_patterns,
     overlaps,
     split_patterns,
     subtract_patterns,
 )
-from p2pmods.config.values import Address
+from p2pmods.config.values.values import Address
 from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gomod.patterns import Patterns, can_match
 from p2pmods.node.control.outage import is_covered, outage_lines

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.config.tickets import Ticket
+from p2pmods.config.values.tickets import Ticket
 from p2pmods.protocol.identity.key import id_from_public_key, node_id, public_bytes, public_key_from_id
 from p2pmods.protocol.team.entries import (
     MAX_NUMBER,

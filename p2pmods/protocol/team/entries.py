@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 import attrs
 
 from p2pmods.base.errors import MalformedData
-from p2pmods.config.machine_labels import is_machine_name
-from p2pmods.config.tickets import LABEL
-from p2pmods.config.values import parse_address
+from p2pmods.config.values.machine_labels import is_machine_name
+from p2pmods.config.values.tickets import LABEL
+from p2pmods.config.values.values import parse_address
 from p2pmods.protocol.identity.key import (
     NODE_ID_SIZE,
     PUBLIC_SIZE,

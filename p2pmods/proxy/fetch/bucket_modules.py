@@ -36,7 +36,7 @@ from p2pmods.sources.upstream.sink import NULL_LISTENER, TransferListener
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.mesh.transfer.incoming_files import IncomingFile
     from p2pmods.proxy.fetch.limits import SearchLimits
     from p2pmods.proxy.fetch.upstream_block_check import UpstreamBlockCheck

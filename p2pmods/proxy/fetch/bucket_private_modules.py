@@ -36,7 +36,7 @@ from p2pmods.store.trust.manifest import open_manifest
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.proxy.fetch.limits import SearchLimits
     from p2pmods.proxy.ingest.fetch_result import FetchResult
     from p2pmods.proxy.ingest.ingester import Ingester

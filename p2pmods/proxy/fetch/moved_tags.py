@@ -28,7 +28,7 @@ from p2pmods.store.trust.evidence import SourceKind
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.proxy.alarms.raising import Alarms
     from p2pmods.proxy.fetch.fetcher import Fetcher
     from p2pmods.proxy.fetch.search import Sources

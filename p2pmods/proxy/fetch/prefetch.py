@@ -21,7 +21,7 @@ from p2pmods.base.concurrency.request_context import FetchPurpose, working_for
 from p2pmods.base.concurrency.singleflight import SharedWork
 from p2pmods.base.concurrency.waiting_clients import Waiters, current_waiters, needed_while
 from p2pmods.base.errors import SourceError, StoreError
-from p2pmods.config.privacy import current_decision
+from p2pmods.config.privacy.privacy import current_decision
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.proxy.fetch.prefetch_plan import (
@@ -42,7 +42,7 @@ from p2pmods.store.trust.evidence import SourceKind
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Sequence
 
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.go.gocmd.upgrades import Upgrades
     from p2pmods.proxy.fetch.fetcher import Fetcher
     from p2pmods.proxy.fetch.search import Sources

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from p2pmods.base.concurrency.request_context import FetchPurpose, current_context, using_context
-from p2pmods.config.privacy import PrivacyDecision, current_decision
+from p2pmods.config.privacy.privacy import PrivacyDecision, current_decision
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager

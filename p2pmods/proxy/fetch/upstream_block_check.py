@@ -33,7 +33,7 @@ from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
     from p2pmods.base.concurrency.supervision import Tasks
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.proxy.fetch.limits import PolicyLimits
     from p2pmods.proxy.fetch.withdrawals import Withdrawals

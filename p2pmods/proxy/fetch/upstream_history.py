@@ -29,7 +29,7 @@ from p2pmods.store.types import SavedResponse
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.proxy.fetch.cache_contents import LocalFiles
     from p2pmods.proxy.fetch.fetcher import Fetcher
     from p2pmods.proxy.fetch.search import Sources

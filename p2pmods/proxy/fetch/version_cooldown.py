@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
 
     from p2pmods.base.reports.modules import CooldownReport
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.proxy.fetch.fetcher import Fetcher
     from p2pmods.proxy.fetch.limits import SearchLimits
     from p2pmods.sources.sumdb_client.interface import Proof, SumdbClient

@@ -84,7 +84,7 @@ from p2pmods.store.types import SavedResponse
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
 
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.proxy.fetch.cache_contents import LocalFiles
     from p2pmods.proxy.fetch.fetcher import Fetcher
     from p2pmods.proxy.fetch.recent_failures import RecentFailures

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.base.concurrency.supervision import Tasks
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.proxy.ingest.limits import ProofLimits
     from p2pmods.sources.sumdb_client.interface import Proof, SumdbClient
     from p2pmods.sources.upstream.proxy.pacing import Pacer

@@ -24,8 +24,8 @@ from typing import TYPE_CHECKING
 
 from p2pmods.base.concurrency.supervision import stop_if_cancelled
 from p2pmods.base.errors import StoreError
-from p2pmods.config.team_patterns import is_on_public_host
-from p2pmods.config.unchecked_paths import MAX_PATHS
+from p2pmods.config.privacy.unchecked_paths import MAX_PATHS
+from p2pmods.config.values.team_patterns import is_on_public_host
 from p2pmods.go.gomod.modfile import MAX_GO_MOD
 from p2pmods.go.gomod.module import FileKey, FileKind, escape_path
 
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
     from pathlib import Path
 
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.store.store import Store
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
     from pathlib import Path
 
-    from p2pmods.config.values import DiskLimit
+    from p2pmods.config.values.values import DiskLimit
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.proxy.maintenance.eviction import Confirm
     from p2pmods.proxy.maintenance.limits import MaintenanceLimits

@@ -47,7 +47,7 @@ from p2pmods.store.trust.manifest import open_manifest
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.proxy.sharing.bucket_checksums import ChecksumUploader
     from p2pmods.proxy.sharing.manifest_signer import ManifestSigner

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.errors import MalformedData, SourceError, StoreError, SumdbError
-from p2pmods.config.network_policy import Purpose
+from p2pmods.config.settings.network_policy import Purpose
 from p2pmods.go.gomod.info import parse_info, shared_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.version_list import sort_versions

@@ -10,7 +10,7 @@ from p2pmods.sources.bucket.layout import ALIASES_KEY, ID_KEY, PROBE_KEY
 from p2pmods.sources.upstream.clearance import named_module
 
 if TYPE_CHECKING:
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
 
 
 def may_send_key(privacy: Privacy, key: str, *, allows_private: bool) -> bool:

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.base.concurrency.supervision import Tasks
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.go.sumdb.record_dating import LogGrowth
     from p2pmods.go.sumdb.tiles import Tile

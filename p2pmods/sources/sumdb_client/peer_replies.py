@@ -25,7 +25,7 @@ from p2pmods.protocol.wire.sumdb_messages import (
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.go.sumdb.tiles import Tile
     from p2pmods.go.sumdb.tlog import TreeHead

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from p2pmods.base.concurrency.supervision import Tasks
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.go.sumdb.tiles import Position
     from p2pmods.protocol.wire.sumdb_messages import RecordBundle

@@ -13,7 +13,7 @@ from p2pmods.base.errors import InvalidPath
 from p2pmods.go.gomod.module import unescape_path
 
 if TYPE_CHECKING:
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
 
 ZIP_CONTROL_PATH: Final = "p2pmods.invalid/control/@v/v0.0.0.zip"  # names no real module; see `blocked_versions.py`
 

@@ -4,7 +4,7 @@ Each entry is a `ProxyStep`: a proxy URL, `direct` (version control) or `off`. A
 only if this one responded "not found"; after a pipe, it is tried after any error. Module paths that match GONOPROXY
 go straight to version control. The list can change while the node runs. Like a `go` command, a request keeps the
 list with which it started, unless its path may no longer be sent there. A command or a project can
-have a list of its own; see `config/proxy_order.py`.
+have a list of its own; see `config/values/proxy_order.py`.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ from p2pmods.base.concurrency.request_context import (
 from p2pmods.base.concurrency.waiting_clients import record_personal_failure
 from p2pmods.base.errors import NotFound, Refused, SourceError
 from p2pmods.base.util.bounded_dict import BoundedDict
-from p2pmods.config.proxy_order import before_upstream, is_among
-from p2pmods.config.values import is_loopback_host
+from p2pmods.config.values.proxy_order import before_upstream, is_among
+from p2pmods.config.values.values import is_loopback_host
 from p2pmods.go.gomod.module import FileKey, FileKind, escape_path, escape_version, unescape_path
 from p2pmods.sources.upstream.blocked_versions import Availability, Controls, PolicyClient
 from p2pmods.sources.upstream.errors import (
@@ -64,7 +64,7 @@ from p2pmods.sources.upstream.sumdb import SumdbAccess
 from p2pmods.store.trust.evidence import Source, SourceKind
 
 if TYPE_CHECKING:
-    from p2pmods.config.privacy import Privacy, Route
+    from p2pmods.config.privacy.privacy import Privacy, Route
     from p2pmods.go.gomod.goproxy import ProxyStep
     from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
     from p2pmods.sources.upstream.proxy.client import ProxyClient

@@ -18,7 +18,7 @@ import filelock
 from p2pmods.base.errors import StoreError, StoreInUse, UserError, printable
 from p2pmods.base.suggested_commands import command_line
 from p2pmods.base.system.files import hand_over
-from p2pmods.config.data_directory import ensure_directory, hide_from_git, read_node_json
+from p2pmods.config.state.data_directory import ensure_directory, hide_from_git, read_node_json
 from p2pmods.store.datadir import fs
 from p2pmods.store.datadir.layout import Layout
 

@@ -13,7 +13,7 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError
-from p2pmods.config.data_directory import make_data_directory
+from p2pmods.config.state.data_directory import make_data_directory
 from p2pmods.store.datadir.fs import fallback_directory, is_private_directory, is_unwritable_error
 
 if TYPE_CHECKING:

@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
-from p2pmods.config.data_directory import NODE_FILE
-from p2pmods.config.settings import LOG_VARIABLE
+from p2pmods.config.settings.settings import LOG_VARIABLE
+from p2pmods.config.state.data_directory import NODE_FILE
 from simulations.bench.children import BenchFailed
 from simulations.bench.clones.commands import first_error
 from simulations.bench.clones.history import checkout_line

@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.config.data_directory import NODE_FILE
-from p2pmods.config.settings import LOG_VARIABLE
+from p2pmods.config.settings.settings import LOG_VARIABLE
+from p2pmods.config.state.data_directory import NODE_FILE
 from p2pmods.go.gomod.gosumdb import PUBLIC_NAME
 from simulations.bench.children import BenchFailed
 from simulations.bench.everyday.cases import PRIVATE_MODULE, PRIVATE_PATTERN

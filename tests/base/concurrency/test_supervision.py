@@ -18,7 +18,7 @@ from p2pmods.base.concurrency.supervision import (
     supervised,
 )
 from p2pmods.base.errors import StoreError
-from p2pmods.config.network_policy import NetworkPolicy
+from p2pmods.config.settings.network_policy import NetworkPolicy
 from p2pmods.go.gomod.info import parse_info
 from p2pmods.mesh.directory.seed_requests import SeedRequests
 from p2pmods.mesh.directory.zip_claim import OpenClaims

@@ -20,7 +20,7 @@ import trio
 from p2pmods.base.errors import P2pmodsError
 from p2pmods.builds.buildcache.gocache import GoCache
 from p2pmods.builds.buildcache.index import FILE_NAME, BuildCacheIndex
-from p2pmods.config.build_cache_switch import enable
+from p2pmods.config.state.build_cache_switch import enable
 from p2pmods.go.gocmd.run_go import find_real_go
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import ModuleVersion

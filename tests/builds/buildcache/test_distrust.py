@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from p2pmods.builds.buildcache.download import choose_downloads
 from p2pmods.builds.buildcache.limits import BuildCacheLimits
 from p2pmods.builds.buildcache.teammate_client import BuildCacheClient
-from p2pmods.config.build_cache_switch import enable
+from p2pmods.config.state.build_cache_switch import enable
 from p2pmods.protocol.buildcache import STDLIB, AttestationConflict, CompiledPackage, sign_attestations
 from p2pmods.protocol.identity.key import node_id
 from tests.builds.buildcache.team import SHARED

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from p2pmods.builds.buildcache.limits import BuildCacheLimits
-from p2pmods.config.joined_swarms import PrivateSwarm
+from p2pmods.config.state.joined_swarms import PrivateSwarm
 from tests.builds.buildcache.team import HIGH, SHARED
 from tests.mesh import private_swarms
 from tests.mesh.team.administration import create, remove, sync

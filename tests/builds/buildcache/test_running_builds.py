@@ -24,7 +24,7 @@ from p2pmods.builds.buildcache.gocache import SUBDIRECTORIES, GoCache
 from p2pmods.builds.buildcache.limits import BuildCacheLimits
 from p2pmods.builds.sessions.build_processes import caches_in_use
 from p2pmods.builds.sessions.build_start_detector import PollingWatcher, open_watcher, wait_for_file
-from p2pmods.config.build_cache_switch import FILE_NAME, enable
+from p2pmods.config.state.build_cache_switch import FILE_NAME, enable
 from p2pmods.go.gocmd.arguments import GoCommand
 from p2pmods.protocol.buildcache import STDLIB, CompiledPackage
 from tests.builds.buildcache.team import GO, HIGH, SHARED, wait_for_go

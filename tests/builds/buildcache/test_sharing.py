@@ -20,7 +20,7 @@ from p2pmods.builds.buildcache.limits import BuildCacheLimits
 from p2pmods.builds.buildcache.reproducibility_check import SourceChecker, Verdict
 from p2pmods.builds.buildcache.teammate_client import BuildCacheClient
 from p2pmods.builds.sessions.build_processes import caches_in_use
-from p2pmods.config.build_cache_switch import disable
+from p2pmods.config.state.build_cache_switch import disable
 from p2pmods.mesh.links.tls_sockets import SecureSocket
 from p2pmods.protocol.buildcache import GetCompiled, unpack_attestations
 from p2pmods.protocol.wire.frames import FrameDecoder, FrameKind

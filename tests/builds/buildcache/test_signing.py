@@ -18,7 +18,7 @@ from p2pmods.builds.buildcache.go_build_query import Build, Package
 from p2pmods.builds.buildcache.gocache import Entry, GoCache
 from p2pmods.builds.buildcache.limits import BuildCacheLimits
 from p2pmods.builds.buildcache.reproducibility_check import SourceChecker, Verdict
-from p2pmods.config.build_cache_switch import enable
+from p2pmods.config.state.build_cache_switch import enable
 from p2pmods.go.gocmd.arguments import GoCommand
 from p2pmods.protocol.buildcache import CompiledPackage
 from tests.builds.buildcache.team import GO, HIGH, LOW, SHARED, wait_for_go

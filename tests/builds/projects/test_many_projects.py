@@ -17,7 +17,7 @@ from p2pmods.builds.projects.needs import Needs
 from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
 from p2pmods.builds.projects.projects_file import FILE_NAME, JOURNAL_NAME
 from p2pmods.builds.projects.registry import BuildSettings, Committed, Projects
-from p2pmods.config.private_lists import PrivateLists
+from p2pmods.config.values.private_lists import PrivateLists
 from p2pmods.go.gocmd.project import GoFiles
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.protocol.replication.needs import Need

@@ -11,7 +11,7 @@ from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.projects.needs import Needs
 from p2pmods.builds.projects.projects_file import FILE_NAME
 from p2pmods.builds.projects.registry import MAX_MODES, BuildSettings, Committed, Projects
-from p2pmods.config.private_lists import PrivateLists
+from p2pmods.config.values.private_lists import PrivateLists
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.protocol.replication.needs import Need

@@ -16,7 +16,7 @@ from p2pmods.builds.projects.needs import Needs
 from p2pmods.builds.projects.registry import BuildSettings, Projects
 from p2pmods.builds.projects.used_files import UsedFiles
 from p2pmods.builds.sessions.session import Session
-from p2pmods.config.private_lists import PrivateLists
+from p2pmods.config.values.private_lists import PrivateLists
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.proxy.ingest.fetch_result import FetchResult

@@ -26,9 +26,9 @@ from p2pmods.builds.projects.used_files import UsedFiles
 from p2pmods.builds.replication.extras import Extras
 from p2pmods.builds.replication.plan import Planner, Role, TeamView
 from p2pmods.builds.sessions.session import Session
-from p2pmods.config.joined_swarms import PrivateSwarm
-from p2pmods.config.privacy import PrivacyDecision
-from p2pmods.config.team_paths import SharedPaths
+from p2pmods.config.privacy.privacy import PrivacyDecision
+from p2pmods.config.privacy.team_paths import SharedPaths
+from p2pmods.config.state.joined_swarms import PrivateSwarm
 from p2pmods.go.gocmd.arguments import GoCommand
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gocmd.toolchain_selection import LocalGo

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from p2pmods.builds.projects import cache_history
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.replication.cache_filler import CacheFiller
-from p2pmods.config import off_record
+from p2pmods.config.state import off_record
 from p2pmods.go.gocmd.arguments import GoCommand
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion

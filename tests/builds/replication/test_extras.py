@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from p2pmods.config.values import DiskLimit
+from p2pmods.config.values.values import DiskLimit
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from tests.builds.projects.samples import QUICK, add_project, project_files, wait_summary, write_files
 from tests.builds.replication.releases import NEW_LIB, WITH_GIT, release

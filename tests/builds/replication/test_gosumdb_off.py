@@ -10,9 +10,9 @@ import pytest
 from p2pmods.builds.projects.location import Location
 from p2pmods.builds.projects.registry import BuildSettings
 from p2pmods.builds.replication.extras import Extras
-from p2pmods.config.load import load_config, load_private
-from p2pmods.config.privacy import Privacy
-from p2pmods.config.private_lists import command_lists
+from p2pmods.config.privacy.privacy import Privacy
+from p2pmods.config.settings.load import load_config, load_private
+from p2pmods.config.values.private_lists import command_lists
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.module import ModuleVersion
 from tests.builds.projects.samples import add_project

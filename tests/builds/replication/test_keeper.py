@@ -12,7 +12,7 @@ from p2pmods.base.concurrency.request_context import current_context
 from p2pmods.builds.projects import large_graphs
 from p2pmods.builds.replication.gate import CopyGate
 from p2pmods.builds.replication.keeper import Keeper
-from p2pmods.config.values import DiskLimit
+from p2pmods.config.values.values import DiskLimit
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.sources.upstream.proxy.pacing import Pacer
 from p2pmods.store.limits import StoreLimits

@@ -12,7 +12,7 @@ import trio
 from p2pmods.base.errors import PeerError, StoreError
 from p2pmods.builds.projects import inventory, last_copies
 from p2pmods.builds.replication import confirmations, team_needs
-from p2pmods.config.values import DiskLimit
+from p2pmods.config.values.values import DiskLimit
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node import build_ingest, build_replication
 from p2pmods.protocol.replication.messages import ConfirmKept

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from p2pmods.config.joined_swarms import PrivateSwarm
+from p2pmods.config.state.joined_swarms import PrivateSwarm
 from p2pmods.go.gomod.module import ModuleVersion
 from tests.builds.projects.samples import add_project
 from tests.builds.replication.replicas import GADGET, announced, start

@@ -11,7 +11,7 @@ import pytest
 from p2pmods.builds.projects.registry import Projects
 from p2pmods.builds.replication import replicator
 from p2pmods.builds.replication.exchange import CatalogExchange
-from p2pmods.config.values import DiskLimit
+from p2pmods.config.values.values import DiskLimit
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.mesh.links.incoming_request import PeerRequest
 from p2pmods.mesh.team.roster import catalogs_path

@@ -19,7 +19,7 @@ from p2pmods.builds.projects.required_files import installed_go
 from p2pmods.builds.projects.working_tree import read_working_tree
 from p2pmods.builds.replication import toolchains
 from p2pmods.builds.replication.toolchains import MAX_DAILY_TOOLCHAINS, MAX_TOOLCHAINS, ToolchainNeeds, ToolchainQuota
-from p2pmods.config.values import DiskLimit
+from p2pmods.config.values.values import DiskLimit
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gocmd.run_go import find_real_go
 from p2pmods.go.gocmd.toolchain_selection import LocalGo, toolchain_module, toolchain_name

@@ -12,7 +12,7 @@ import trio
 
 from p2pmods.cli.client.control_api import RunningNode, find_node
 from p2pmods.cli.installer.service.managers import Background
-from p2pmods.config.joined_swarms import PrivateSwarm
+from p2pmods.config.state.joined_swarms import PrivateSwarm
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
 from tests.cli.sandbox import CONFIG_HOME, Sandbox, User

@@ -11,8 +11,8 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 import pytest
 
 from p2pmods.builds.projects.direct_files import GoRoutes
-from p2pmods.config.self_address import SelfAddresses
-from p2pmods.config.values import Address
+from p2pmods.config.settings.self_address import SelfAddresses
+from p2pmods.config.values.values import Address
 from p2pmods.go.gocmd.build_mode import BuildMode, recorded_proxies
 from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gocmd.run_go import find_go, read_go_env

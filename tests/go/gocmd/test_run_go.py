@@ -9,7 +9,7 @@ import pytest
 
 from p2pmods.base.errors import UserError
 from p2pmods.base.system.programs import EXE
-from p2pmods.config.load import GO_KEYS, load_config
+from p2pmods.config.settings.load import GO_KEYS, load_config
 from p2pmods.go.gocmd.run_go import find_go, find_real_go, go_env_reader, read_go_env
 from tests.scripts import script
 

@@ -16,7 +16,7 @@ from p2pmods.protocol.identity.key import id_from_public_key
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
-    from p2pmods.config.values import Address
+    from p2pmods.config.values.values import Address
 
 TIMEOUT = 20.0  # seconds; each step normally takes about 0.1 s
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.config.values import Address
+from p2pmods.config.values.values import Address
 from p2pmods.mesh.discovery.bind_peer_port import PORT_FILE, CannotListenForPeers, open_sockets
 
 if TYPE_CHECKING:

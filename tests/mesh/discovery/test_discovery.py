@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 from p2pmods.base.errors import PeerError, Unavailable
-from p2pmods.config.values import Address
+from p2pmods.config.values.values import Address
 from p2pmods.mesh.discovery.discovery import AddressSources, Discovery
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, select_addresses
 from p2pmods.mesh.discovery.known_peers import KnownPeer, KnownPeers

@@ -13,7 +13,7 @@ import zeroconf
 import zeroconf.asyncio
 
 from p2pmods.base.errors import describe_error
-from p2pmods.config.values import Address
+from p2pmods.config.values.values import Address
 from p2pmods.mesh.discovery import mdns as mdns_module
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, select_addresses
 from p2pmods.mesh.discovery.mdns import (

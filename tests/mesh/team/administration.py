@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from p2pmods.config.joined_swarms import PrivateSwarm, new_secret, parse_invite
+from p2pmods.config.state.joined_swarms import PrivateSwarm, new_secret, parse_invite
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.protocol.identity.key import public_bytes
 from p2pmods.protocol.team.edits import root_key

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from p2pmods.config.joined_swarms import PrivateSwarm, read_joined_swarms
+from p2pmods.config.state.joined_swarms import PrivateSwarm, read_joined_swarms
 from p2pmods.protocol.membership.messages import CatchUp, GetRoster, Rotate
 from tests.mesh.private_swarms import OFFICE, TEAM, join, wait_members
 from tests.store.module_caches import fill_module_cache

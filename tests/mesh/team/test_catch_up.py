@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from p2pmods.base.errors import PeerRefused
-from p2pmods.config.joined_swarms import new_secret
+from p2pmods.config.state.joined_swarms import new_secret
 from p2pmods.mesh.team.catch_up import CatchUpServer
 from p2pmods.mesh.team.roster import (
     FORMER_SECRET_TTL,

@@ -11,8 +11,8 @@ import pytest
 import trio
 
 from p2pmods.base.errors import PeerError, PeerRefused
-from p2pmods.config.joined_swarms import new_secret, parse_invite
-from p2pmods.config.team_document import SavedDocument, document_path
+from p2pmods.config.state.joined_swarms import new_secret, parse_invite
+from p2pmods.config.state.team_document import SavedDocument, document_path
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.protocol.membership.messages import NewSecret
 from p2pmods.protocol.team.entries import MAX_DOCUMENT

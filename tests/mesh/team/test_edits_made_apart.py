@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from p2pmods.base.errors import PeerError
-from p2pmods.config.joined_swarms import parse_invite
+from p2pmods.config.state.joined_swarms import parse_invite
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.node.control.team_health import membership_problems
 from p2pmods.protocol.membership.messages import GetRoster

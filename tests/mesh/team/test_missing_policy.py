@@ -8,7 +8,7 @@ import re
 import pytest
 
 from p2pmods.base.problems import Code
-from p2pmods.config.team_document import document_path, policy_copy_path
+from p2pmods.config.state.team_document import document_path, policy_copy_path
 from p2pmods.mesh.team import document_sync
 from p2pmods.node.control.team_health import missing_policy_problem, saved_policy_problems
 from tests.mesh.private_swarms import address

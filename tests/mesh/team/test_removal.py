@@ -9,8 +9,8 @@ import trio
 
 from p2pmods.base.errors import PeerError
 from p2pmods.cli.client.stopped_node import opened_store
-from p2pmods.config.joined_swarms import PrivateSwarm
-from p2pmods.config.team_document import read_document
+from p2pmods.config.state.joined_swarms import PrivateSwarm
+from p2pmods.config.state.team_document import read_document
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.mesh.links.pool import UNRESTRICTED
 from p2pmods.mesh.team.team_document import TeamDocument

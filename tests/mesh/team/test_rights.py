@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from p2pmods.base.errors import PeerError, PeerRefused, UserError
-from p2pmods.config.joined_swarms import parse_invite
+from p2pmods.config.state.joined_swarms import parse_invite
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.mesh.messages import GetRoute
 from p2pmods.mesh.team import document_sync

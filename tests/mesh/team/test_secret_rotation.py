@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from p2pmods.base.errors import PeerError, PeerRefused
-from p2pmods.config.joined_swarms import PrivateSwarm, new_secret
+from p2pmods.config.state.joined_swarms import PrivateSwarm, new_secret
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.mesh.limits import MemberLimits, MeshLimits
 from p2pmods.protocol.identity.records import Endpoint

@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 
 from p2pmods.base.concurrency.supervision import open_tasks
-from p2pmods.config.joined_swarms import Memberships, PrivateSwarm, new_secret
-from p2pmods.config.privacy import Privacy
-from p2pmods.config.team_document import SavedDocument, document_path, policy_copy_path
-from p2pmods.config.team_paths import SharedPaths
+from p2pmods.config.privacy.privacy import Privacy
+from p2pmods.config.privacy.team_paths import SharedPaths
+from p2pmods.config.state.joined_swarms import Memberships, PrivateSwarm, new_secret
+from p2pmods.config.state.team_document import SavedDocument, document_path, policy_copy_path
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns

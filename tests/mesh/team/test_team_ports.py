@@ -8,9 +8,9 @@ from dataclasses import replace
 import pytest
 
 from p2pmods.base.concurrency.supervision import open_tasks
-from p2pmods.config.joined_swarms import Memberships
-from p2pmods.config.load import load_config
-from p2pmods.config.privacy import Privacy
+from p2pmods.config.privacy.privacy import Privacy
+from p2pmods.config.settings.load import load_config
+from p2pmods.config.state.joined_swarms import Memberships
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.mesh.discovery import bind_peer_port
 from p2pmods.node import swarms

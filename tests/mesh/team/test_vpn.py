@@ -11,8 +11,8 @@ import pytest
 import trio
 
 from p2pmods.cli.report.mesh import peers_text, teammates_text
-from p2pmods.config.joined_swarms import parse_invite
-from p2pmods.config.values import Address, parse_address
+from p2pmods.config.state.joined_swarms import parse_invite
+from p2pmods.config.values.values import Address, parse_address
 from p2pmods.mesh import upload_rate
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, select_addresses
 from p2pmods.mesh.limits import MeshLimits

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import httpx
 
-from p2pmods.config.publish_token import ensure_publish_token
+from p2pmods.config.state.publish_token import ensure_publish_token
 from tests.base.httpd.certificates import client_context
 
 if TYPE_CHECKING:

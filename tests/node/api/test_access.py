@@ -9,8 +9,8 @@ from unittest.mock import Mock
 import pytest
 
 from p2pmods.base.errors import StoreError
-from p2pmods.config import setup_record
-from p2pmods.config.setup_record import SetupRecord, write_setup_record
+from p2pmods.config.state import setup_record
+from p2pmods.config.state.setup_record import SetupRecord, write_setup_record
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node.api.app import MAX_UNAUTHENTICATED_BODY
 from p2pmods.node.api.limits import ApiLimits

@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from p2pmods.config.values import DiskLimit
+from p2pmods.config.values.values import DiskLimit
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node.api.limits import ApiLimits
 from p2pmods.proxy.fetch.prefetch import Prefetcher

@@ -6,10 +6,10 @@ from dataclasses import replace
 import pytest
 
 from p2pmods.config import load_config
-from p2pmods.config.publish_token import ensure_publish_token
-from p2pmods.config.self_address import FALLBACK_MARK
-from p2pmods.config.setup_record import SetupRecord, new_strict_token, write_setup_record
-from p2pmods.config.values import Address
+from p2pmods.config.settings.self_address import FALLBACK_MARK
+from p2pmods.config.state.publish_token import ensure_publish_token
+from p2pmods.config.state.setup_record import SetupRecord, new_strict_token, write_setup_record
+from p2pmods.config.values.values import Address
 from p2pmods.node.control.route_table import ROUTES
 from tests.base.httpd.certificates import issue
 from tests.node.api.clients import UPLOAD_ROUTE, https

@@ -13,7 +13,7 @@ import structlog
 from p2pmods.base.errors import UserError
 from p2pmods.base.system import file_watch
 from p2pmods.builds.sessions.client_process import GoProcesses
-from p2pmods.config.tokens import editing_tokens, hash_secret
+from p2pmods.config.state.tokens import editing_tokens, hash_secret
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.proxy.fetch.fetcher import Fetcher

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from p2pmods.base.errors import StoreError
-from p2pmods.config.publish_token import ensure_publish_token
+from p2pmods.config.state.publish_token import ensure_publish_token
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKind, ModuleVersion
 from p2pmods.store.store import Store, StoredFile

@@ -11,7 +11,7 @@ import trio
 
 from p2pmods.base.errors import Refused
 from p2pmods.builds.sessions import go_sessions
-from p2pmods.config.self_address import FALLBACK_MARK
+from p2pmods.config.settings.self_address import FALLBACK_MARK
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.node.api.module_proxy_responses import refusal_zip
 from p2pmods.proxy.fetch.limits import PolicyLimits

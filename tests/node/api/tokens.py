@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Literal
 
-from p2pmods.config.tokens import Token, editing_tokens, hash_secret, new_secret
+from p2pmods.config.state.tokens import Token, editing_tokens, hash_secret, new_secret
 from p2pmods.go.gomod.module import ModuleVersion
 
 if TYPE_CHECKING:

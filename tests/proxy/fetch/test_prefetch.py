@@ -9,7 +9,7 @@ import pytest
 import trio
 import trio.testing
 
-from p2pmods.config import network_policy
+from p2pmods.config.settings import network_policy
 from p2pmods.go.gocmd.intent import Intent
 from p2pmods.go.gomod.h1 import parse_go_sum
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion

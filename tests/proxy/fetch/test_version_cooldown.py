@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from p2pmods.base.errors import NotFound
-from p2pmods.config.unchecked_paths import UncheckedPaths
+from p2pmods.config.privacy.unchecked_paths import UncheckedPaths
 from p2pmods.go.gomod.info import Info, format_info
 from p2pmods.go.gomod.module import FileKind, ModuleVersion
 from p2pmods.proxy.fetch.limits import SearchLimits

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from p2pmods.config.privacy import FILE_NAME
-from p2pmods.config.private_lists import lists_from_go_env
-from p2pmods.config.secret_files import write_private_json
+from p2pmods.config.privacy.privacy import FILE_NAME
+from p2pmods.config.state.secret_files import write_private_json
+from p2pmods.config.values.private_lists import lists_from_go_env
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.sumdb.records import lookup_path
 from p2pmods.proxy.ingest.limits import ProofLimits

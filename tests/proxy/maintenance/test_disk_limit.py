@@ -12,7 +12,7 @@ import trio
 import trio.testing
 
 from p2pmods.base.errors import StoreChanged, StoreError
-from p2pmods.config.values import DiskLimit
+from p2pmods.config.values.values import DiskLimit
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node import build_ingest
 from p2pmods.node import status as node_status

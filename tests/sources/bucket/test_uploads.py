@@ -11,7 +11,7 @@ import trio
 from structlog.testing import capture_logs
 
 from p2pmods.base.errors import Refused
-from p2pmods.config.values import DiskLimit
+from p2pmods.config.values.values import DiskLimit
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.sumdb.tiles import chain
 from p2pmods.sources.bucket.client import Bucket

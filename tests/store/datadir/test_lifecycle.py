@@ -18,7 +18,7 @@ import trio
 
 from p2pmods.base.errors import StoreError
 from p2pmods.config.policy.marks import VersionRefused
-from p2pmods.config.publish_token import ensure_publish_token
+from p2pmods.config.state.publish_token import ensure_publish_token
 from p2pmods.store.datadir import fs, lifecycle
 from p2pmods.store.datadir.node_leases import NodeLease
 from p2pmods.store.index.database import application_id

@@ -51,11 +51,11 @@ from p2pmods.cli.report.vanished import vanished_lines
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.module_counts import count_files, count_parts, counted_files, join_with_and
 from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, first_few, hint_lines, plural, table, warn
-from p2pmods.config.joined_swarms import read_memberships
-from p2pmods.config.load import load_private
-from p2pmods.config.machine_labels import read_names, unambiguous_names
 from p2pmods.config.policy.marks import Mark, MarkState
-from p2pmods.config.rule_warnings import rule_warnings
+from p2pmods.config.settings.load import load_private
+from p2pmods.config.settings.rule_warnings import rule_warnings
+from p2pmods.config.state.joined_swarms import read_memberships
+from p2pmods.config.values.machine_labels import read_names, unambiguous_names
 from p2pmods.go.gocmd.arguments import plain_build
 from p2pmods.go.gocmd.build_mode import WRAPPER_PROXY, BuildMode
 from p2pmods.go.gocmd.project import find_go_files

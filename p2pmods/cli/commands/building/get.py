@@ -24,7 +24,7 @@ from p2pmods.cli.report.session_summary import summary
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.output import echo, echo_err, echo_json, plural, size, warn
 from p2pmods.cli.terminal.progress import waiting
-from p2pmods.config.load import load_offline, load_private
+from p2pmods.config.settings.load import load_offline, load_private
 from p2pmods.go.gocmd.arguments import plain_build
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gocmd.project import load_go_sum

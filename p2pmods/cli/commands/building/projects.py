@@ -21,7 +21,7 @@ from p2pmods.cli.go.shell_route import shell_mode, shell_proxies, shell_routes
 from p2pmods.cli.options import complete_files, data_option, has_subcommand, json_option
 from p2pmods.cli.report.projects import project_lines
 from p2pmods.cli.terminal.output import echo, echo_json
-from p2pmods.config.load import load_private
+from p2pmods.config.settings.load import load_private
 from p2pmods.go.gocmd.arguments import GoCommand, plain_build
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gocmd.settings import GoSettings

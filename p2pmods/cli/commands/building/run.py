@@ -26,8 +26,8 @@ from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.output import echo_err, warn
 from p2pmods.cli.terminal.progress import live_text, waiting
 from p2pmods.cli.terminal.status_bar import BottomRow
-from p2pmods.config.joined_swarms import Memberships, parse_swarm_setting
-from p2pmods.config.load import load_offline, load_private
+from p2pmods.config.settings.load import load_offline, load_private
+from p2pmods.config.state.joined_swarms import Memberships, parse_swarm_setting
 from p2pmods.go.gocmd.arguments import GO_PROGRAM_NAME, GoCommand
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gocmd.download_settings import DownloadSettings

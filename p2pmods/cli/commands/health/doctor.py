@@ -36,19 +36,19 @@ from p2pmods.cli.installer.service.settings import settings_for
 from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.report.mesh import teammates_text
 from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, hint_lines, plural
-from p2pmods.config.load import GO_KEYS, load_config
-from p2pmods.config.pattern_normalization import (
+from p2pmods.config.settings.load import GO_KEYS, load_config
+from p2pmods.config.settings.rule_warnings import rule_warnings
+from p2pmods.config.state.saved_port import LISTEN_PORT_FILE
+from p2pmods.config.state.setup_record import read_setup_record
+from p2pmods.config.values.pattern_normalization import (
     VIA_NODE,
     go_pattern_problem,
     is_via_node,
     normalize_patterns,
     without_via_node,
 )
-from p2pmods.config.private_lists import GO_NAMES
-from p2pmods.config.rule_warnings import rule_warnings
-from p2pmods.config.saved_port import LISTEN_PORT_FILE
-from p2pmods.config.setup_record import read_setup_record
-from p2pmods.config.team_patterns import overbroad_pattern_error
+from p2pmods.config.values.private_lists import GO_NAMES
+from p2pmods.config.values.team_patterns import overbroad_pattern_error
 from p2pmods.go.gocmd.run_go import go_env_reader
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.node.control.health import (
@@ -70,7 +70,7 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.status import GoReport, StatusReport
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config import Config
-    from p2pmods.config.setup_record import SetupRecord
+    from p2pmods.config.state.setup_record import SetupRecord
 
 NO_GO: Final = "not checked (the `go` command was not found)"
 

@@ -64,9 +64,9 @@ from p2pmods.cli.terminal.output import (
     upstream_text,
     warn,
 )
-from p2pmods.config.broken_files import unreported_problems
-from p2pmods.config.docker import docker_build_hint
-from p2pmods.config.joined_swarms import read_memberships
+from p2pmods.config.settings.docker import docker_build_hint
+from p2pmods.config.state.broken_files import unreported_problems
+from p2pmods.config.state.joined_swarms import read_memberships
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.node.control.health import (
     Finding,

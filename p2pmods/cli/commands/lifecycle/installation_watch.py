@@ -22,8 +22,8 @@ from p2pmods.base.system.file_watch import change_stamp
 from p2pmods.base.system.onefile import standalone_binary
 from p2pmods.cli.client.node_lease import READY_PREFIX, node_command
 from p2pmods.cli.client.settings_and_store import load_settings
-from p2pmods.config.joined_swarms import read_memberships
-from p2pmods.config.settings import PREFIX
+from p2pmods.config.settings.settings import PREFIX
+from p2pmods.config.state.joined_swarms import read_memberships
 from p2pmods.store.datadir.node_leases import is_leased
 from p2pmods.version import STAMP_FILE
 

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     import socket
     from collections.abc import Mapping
 
-    from p2pmods.config.values import Address
+    from p2pmods.config.values.values import Address
 
 # Seconds for which a node that failed to start refuses requests before it exits and its manager tries again. If the
 # manager did the waiting, `go` would wait too.

@@ -65,9 +65,9 @@ from p2pmods.cli.terminal.output import (
     print_rows,
     warn,
 )
-from p2pmods.config.off_record import is_off
-from p2pmods.config.setup_record import read_setup_record
-from p2pmods.config.values import DEFAULT_HOST, PUBLIC_SWARM
+from p2pmods.config.state.off_record import is_off
+from p2pmods.config.state.setup_record import read_setup_record
+from p2pmods.config.values.values import DEFAULT_HOST, PUBLIC_SWARM
 from p2pmods.store.datadir.node_leases import is_leased
 
 if TYPE_CHECKING:

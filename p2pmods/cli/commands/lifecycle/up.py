@@ -42,12 +42,12 @@ from p2pmods.cli.report.mesh import mesh_off_reason, swarm_text
 from p2pmods.cli.signals import cancel_on_signal, was_signaled
 from p2pmods.cli.terminal.output import echo, hint_lines, labeled, module_count, plural, sections, size
 from p2pmods.cli.terminal.streams import detach_stdin, discard_stderr
-from p2pmods.config.data_directory import NODE_COPY, NODE_FILE
-from p2pmods.config.docker import docker_build_hint
-from p2pmods.config.load import may_serve_remote
-from p2pmods.config.settings import LOG_VARIABLE
-from p2pmods.config.setup_record import read_setup_record
-from p2pmods.config.values import Address
+from p2pmods.config.settings.docker import docker_build_hint
+from p2pmods.config.settings.load import may_serve_remote
+from p2pmods.config.settings.settings import LOG_VARIABLE
+from p2pmods.config.state.data_directory import NODE_COPY, NODE_FILE
+from p2pmods.config.state.setup_record import read_setup_record
+from p2pmods.config.values.values import Address
 from p2pmods.mesh.discovery.interfaces import InterfaceKind
 from p2pmods.node.run import run_node
 from p2pmods.store.datadir.node_leases import is_leased

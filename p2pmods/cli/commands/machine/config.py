@@ -15,11 +15,11 @@ from p2pmods.cli.installer.service.settings import settings_for
 from p2pmods.cli.options import Flags, has_subcommand, json_option, with_settings
 from p2pmods.cli.report.rule_reach import local_rule_hints
 from p2pmods.cli.terminal.output import echo, echo_json, plural, print_messages, table, warn
-from p2pmods.config.changed_settings import restart_problem
-from p2pmods.config.joined_swarms import FILE_NAME, read_memberships
-from p2pmods.config.load import has_custom_sumdb
-from p2pmods.config.settings import SETTINGS
-from p2pmods.config.team_document import read_documents
+from p2pmods.config.settings.changed_settings import restart_problem
+from p2pmods.config.settings.load import has_custom_sumdb
+from p2pmods.config.settings.settings import SETTINGS
+from p2pmods.config.state.joined_swarms import FILE_NAME, read_memberships
+from p2pmods.config.state.team_document import read_documents
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

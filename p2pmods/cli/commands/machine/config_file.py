@@ -17,8 +17,8 @@ from p2pmods.base.errors import UserError, describe_error
 from p2pmods.base.suggested_commands import command_line
 from p2pmods.base.system.files import copy_access, edit_lock, hand_over, other_owner, read_regular, write_atomic
 from p2pmods.cli.installer.rollback import overwrite
-from p2pmods.config.sources import MAX_CONFIG_FILE_SIZE, find_data_directory, parse_toml, user_config_file
-from p2pmods.config.toml_edit import edited, lines_of, with_lines
+from p2pmods.config.settings.sources import MAX_CONFIG_FILE_SIZE, find_data_directory, parse_toml, user_config_file
+from p2pmods.config.settings.toml_edit import edited, lines_of, with_lines
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -36,11 +36,11 @@ from p2pmods.cli.installer.service.systemd_unit_lookup import SystemdUnit, find_
 from p2pmods.cli.installer.wanted import Goal
 from p2pmods.cli.options import complete_files, data_option
 from p2pmods.cli.terminal.output import echo, print_messages
-from p2pmods.config.broken_files import Tolerance, tolerance
-from p2pmods.config.docker import docker_build_hint
-from p2pmods.config.settings import BY_KEY
-from p2pmods.config.setup_record import read_setup_record
-from p2pmods.config.sources import RawValue, contains_secret, did_you_mean, parse_raw_value
+from p2pmods.config.settings.docker import docker_build_hint
+from p2pmods.config.settings.settings import BY_KEY
+from p2pmods.config.settings.sources import RawValue, contains_secret, did_you_mean, parse_raw_value
+from p2pmods.config.state.broken_files import Tolerance, tolerance
+from p2pmods.config.state.setup_record import read_setup_record
 from p2pmods.store.datadir.node_leases import is_leased
 
 if TYPE_CHECKING:

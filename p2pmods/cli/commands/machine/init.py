@@ -63,12 +63,12 @@ from p2pmods.cli.options import (
 )
 from p2pmods.cli.report.mesh import teammates_text
 from p2pmods.cli.terminal.output import echo, hint_lines, print_messages, print_rows, require_yes, warn
-from p2pmods.config import joined_swarms, setup_record
-from p2pmods.config.build_cache_switch import is_on
-from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, read_memberships
-from p2pmods.config.load import has_custom_sumdb
-from p2pmods.config.off_record import is_off
-from p2pmods.config.tickets import DEFAULT_LIFETIME
+from p2pmods.config.settings.load import has_custom_sumdb
+from p2pmods.config.state import joined_swarms, setup_record
+from p2pmods.config.state.build_cache_switch import is_on
+from p2pmods.config.state.joined_swarms import PrivateSwarm, format_invite, read_memberships
+from p2pmods.config.state.off_record import is_off
+from p2pmods.config.values.tickets import DEFAULT_LIFETIME
 from p2pmods.node.control.team_health import membership_problems
 from p2pmods.node.control.verdict import PUBLIC
 from p2pmods.store.datadir.lifecycle import delete, is_locked
@@ -80,7 +80,7 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.team import IssuedInvite
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.cli.commands.machine.init_plan import Plan, TeamChange
-    from p2pmods.config.setup_record import PrivateVia
+    from p2pmods.config.state.setup_record import PrivateVia
 
 
 @click.argument("team", metavar="[TEAM]", required=False)

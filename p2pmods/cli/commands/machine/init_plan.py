@@ -19,13 +19,13 @@ from p2pmods.cli.installer.service.lingering import planned_step
 from p2pmods.cli.installer.service.settings import settings_for
 from p2pmods.cli.installer.service_plan import plan_service
 from p2pmods.cli.installer.wanted import Goal
-from p2pmods.config.build_cache_switch import is_on
-from p2pmods.config.joined_swarms import read_memberships
-from p2pmods.config.pattern_normalization import is_via_node
-from p2pmods.config.setup_record import PrivateVia
-from p2pmods.config.team_paths import SharedPaths
-from p2pmods.config.team_patterns import NO_PATTERNS, subtract_patterns
-from p2pmods.config.values import Replicate
+from p2pmods.config.privacy.team_paths import SharedPaths
+from p2pmods.config.state.build_cache_switch import is_on
+from p2pmods.config.state.joined_swarms import read_memberships
+from p2pmods.config.state.setup_record import PrivateVia
+from p2pmods.config.values.pattern_normalization import is_via_node
+from p2pmods.config.values.team_patterns import NO_PATTERNS, subtract_patterns
+from p2pmods.config.values.values import Replicate
 from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from p2pmods.cli.installer.go.editor import Change
     from p2pmods.cli.installer.service_plan import ServicePlan
     from p2pmods.config import Config
-    from p2pmods.config.joined_swarms import PrivateSwarm
+    from p2pmods.config.state.joined_swarms import PrivateSwarm
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,8 +24,8 @@ from p2pmods.cli.installer.service.systemd_unit_lookup import unit_of
 from p2pmods.cli.installer.wanted import Goal, derive
 from p2pmods.cli.options import data_option, yes_option
 from p2pmods.cli.terminal.output import echo, print_messages, print_rows, warn
-from p2pmods.config.off_record import is_off
-from p2pmods.config.setup_record import read_setup_record
+from p2pmods.config.state.off_record import is_off
+from p2pmods.config.state.setup_record import read_setup_record
 from p2pmods.node.control.verdict import go_report
 from p2pmods.store.datadir.lifecycle import is_locked
 

@@ -13,8 +13,8 @@ from p2pmods.cli.commands.teams.team_plan import cached_private_modules, exposur
 from p2pmods.cli.installer.go.goprivate import node_route_obstacle
 from p2pmods.cli.options import with_default
 from p2pmods.cli.terminal.output import ask, echo, first_few, print_rows
-from p2pmods.config.setup_record import PrivateVia
-from p2pmods.config.values import Replicate
+from p2pmods.config.state.setup_record import PrivateVia
+from p2pmods.config.values.values import Replicate
 
 if TYPE_CHECKING:
     from p2pmods.cli.commands.machine.init_plan import Plan

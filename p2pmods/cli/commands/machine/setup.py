@@ -44,8 +44,8 @@ from p2pmods.cli.installer.service.settings import settings_for
 from p2pmods.cli.installer.wanted import Goal
 from p2pmods.cli.options import Flags, json_option, with_settings
 from p2pmods.cli.terminal.output import echo, echo_command, echo_json, print_messages, print_rows, table
-from p2pmods.config.setup_record import FILE_NAME, PrivateVia, SetupRecord, read_setup_record
-from p2pmods.config.team_patterns import split_patterns, subtract_patterns
+from p2pmods.config.state.setup_record import FILE_NAME, PrivateVia, SetupRecord, read_setup_record
+from p2pmods.config.values.team_patterns import split_patterns, subtract_patterns
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.patterns import Patterns
 

@@ -26,15 +26,15 @@ from p2pmods.cli.installer.wanted import Goal
 from p2pmods.cli.options import data_option, yes_option
 from p2pmods.cli.report.last_copies import last_copy_warnings
 from p2pmods.cli.terminal.output import FailureLine, echo, echo_err, plural, print_rows, require_yes, size
-from p2pmods.config.build_cache_switch import is_on
-from p2pmods.config.setup_record import FILE_NAME as SETUP_RECORD_FILE
-from p2pmods.config.sources import default_data, user_config_file
+from p2pmods.config.settings.sources import default_data, user_config_file
+from p2pmods.config.state.build_cache_switch import is_on
+from p2pmods.config.state.setup_record import FILE_NAME as SETUP_RECORD_FILE
 from p2pmods.store.datadir.lifecycle import delete, is_locked, reason_not_to_delete, significant_names
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
-    from p2pmods.config.joined_swarms import PrivateSwarm
+    from p2pmods.config.state.joined_swarms import PrivateSwarm
     from p2pmods.store.datadir.inventory import Inventory
 
 SHELL_STARTUP_FILES: Final = (

@@ -22,7 +22,7 @@ from p2pmods.cli.options import complete_files, with_settings
 from p2pmods.cli.terminal.module_counts import counted_files, join_with_and
 from p2pmods.cli.terminal.output import echo, plural, size
 from p2pmods.cli.terminal.progress import live_text
-from p2pmods.config.load import load_offline, load_private
+from p2pmods.config.settings.load import load_offline, load_private
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Mapping, Sequence

@@ -19,8 +19,8 @@ from p2pmods.cli.modules.make_zip import module_zip
 from p2pmods.cli.modules.source_tree import open_tree
 from p2pmods.cli.options import complete_files, json_option, with_settings
 from p2pmods.cli.terminal.output import echo, echo_command, echo_json, warn
-from p2pmods.config.load import load_offline, load_private
-from p2pmods.config.publish_token import ensure_publish_token
+from p2pmods.config.settings.load import load_offline, load_private
+from p2pmods.config.state.publish_token import ensure_publish_token
 from p2pmods.go.gomod.h1 import hash_go_mod
 
 if TYPE_CHECKING:

@@ -17,9 +17,9 @@ from p2pmods.base.system.state_files import DamagedFile
 from p2pmods.cli.client.settings_and_store import data_directory, inherited_flags
 from p2pmods.cli.options import complete_files, data_option, json_option, print_group_help, with_default
 from p2pmods.cli.terminal.output import date, echo, echo_err, echo_json, table, warn
-from p2pmods.config.data_directory import make_data_directory
-from p2pmods.config.load import load_tokens_path
-from p2pmods.config.tokens import MAX_TOKENS, Token, editing_tokens, hash_secret, new_secret, read_tokens
+from p2pmods.config.settings.load import load_tokens_path
+from p2pmods.config.state.data_directory import make_data_directory
+from p2pmods.config.state.tokens import MAX_TOKENS, Token, editing_tokens, hash_secret, new_secret, read_tokens
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.index.audit import AuditLog
 

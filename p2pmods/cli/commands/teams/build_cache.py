@@ -15,7 +15,7 @@ from p2pmods.cli.commands.teams.team_plan import setup_advice
 from p2pmods.cli.installer.build_cache import has_trimpath, turn_on, undo
 from p2pmods.cli.options import data_option, json_option, print_group_help, with_default
 from p2pmods.cli.terminal.output import confirm, echo, echo_json, plural, size, table
-from p2pmods.config.build_cache_switch import is_on
+from p2pmods.config.state.build_cache_switch import is_on
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UsageError, UserError, describe_error, printable
-from p2pmods.config.sources import MAX_CONFIG_FILE_SIZE, parse_toml
+from p2pmods.config.settings.sources import MAX_CONFIG_FILE_SIZE, parse_toml
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -32,8 +32,8 @@ from p2pmods.cli.installer.wanted import Goal
 from p2pmods.cli.options import data_option, json_option, patterns_option, print_group_help, with_default
 from p2pmods.cli.report.mesh import NOT_RUNNING, PUBLIC, start_hint
 from p2pmods.cli.terminal.output import ago, echo, echo_json, hint_lines, plural, print_messages, require_yes, table
-from p2pmods.config.broken_files import is_tolerated, read_or_tolerate
-from p2pmods.config.joined_swarms import (
+from p2pmods.config.state.broken_files import is_tolerated, read_or_tolerate
+from p2pmods.config.state.joined_swarms import (
     FILE_NAME,
     MAX_ADDRESSES,
     Memberships,
@@ -41,10 +41,10 @@ from p2pmods.config.joined_swarms import (
     format_invite,
     read_joined_swarms,
 )
-from p2pmods.config.machine_labels import node_label, read_names
-from p2pmods.config.setup_record import strict_token
-from p2pmods.config.team_patterns import MAX_PATTERNS_LENGTH, subtract_patterns
-from p2pmods.config.values import parse_peers
+from p2pmods.config.state.setup_record import strict_token
+from p2pmods.config.values.machine_labels import node_label, read_names
+from p2pmods.config.values.team_patterns import MAX_PATTERNS_LENGTH, subtract_patterns
+from p2pmods.config.values.values import parse_peers
 from p2pmods.go.gocmd.run_go import find_go
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.patterns import Patterns

@@ -32,10 +32,10 @@ from p2pmods.cli.terminal.output import (
     table,
     warn,
 )
-from p2pmods.config.joined_swarms import no_administrator_error
-from p2pmods.config.machine_labels import node_label, short_id
-from p2pmods.config.tickets import DEFAULT_LIFETIME, LABEL, MAX_LIFETIME
-from p2pmods.config.values import TEAM_PORT, parse_teammates
+from p2pmods.config.state.joined_swarms import no_administrator_error
+from p2pmods.config.values.machine_labels import node_label, short_id
+from p2pmods.config.values.tickets import DEFAULT_LIFETIME, LABEL, MAX_LIFETIME
+from p2pmods.config.values.values import TEAM_PORT, parse_teammates
 from p2pmods.node.control.team_health import membership_problems
 from p2pmods.version import short_version
 

@@ -22,7 +22,7 @@ from p2pmods.cli.installer.plan import is_in_go_settings
 from p2pmods.cli.options import data_option, team_option, yes_option
 from p2pmods.cli.report.last_copies import last_copy_warnings
 from p2pmods.cli.terminal.output import echo, require_yes
-from p2pmods.config.build_cache_switch import is_on
+from p2pmods.config.state.build_cache_switch import is_on
 from p2pmods.store.datadir.identity_file import saved_node_id
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.reports.team import TeamReport
     from p2pmods.cli.client.control_api import RunningNode
-    from p2pmods.config.joined_swarms import PrivateSwarm
+    from p2pmods.config.state.joined_swarms import PrivateSwarm
 
 
 @team_option

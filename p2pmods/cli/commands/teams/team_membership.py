@@ -20,7 +20,7 @@ from p2pmods.cli.commands.teams.team import (
 )
 from p2pmods.cli.options import data_option, print_group_help, team_option, yes_option
 from p2pmods.cli.terminal.output import echo, plural, print_messages, require_yes, table
-from p2pmods.config.machine_labels import find_member, matching_members, short_id
+from p2pmods.config.values.machine_labels import find_member, matching_members, short_id
 from p2pmods.node.control.team_health import list_machines
 
 if TYPE_CHECKING:

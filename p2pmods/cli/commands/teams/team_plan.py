@@ -15,7 +15,10 @@ from p2pmods.base.suggested_commands import setup_hint, suggest
 from p2pmods.cli.client.settings_and_store import inherited_flags
 from p2pmods.cli.go.team_pattern_check import reject_public_patterns
 from p2pmods.cli.terminal.output import plural
-from p2pmods.config.joined_swarms import (
+from p2pmods.config.privacy.team_paths import SharedPaths
+from p2pmods.config.settings.settings import BY_KEY
+from p2pmods.config.settings.sources import collect, is_usable, parse_raw_value
+from p2pmods.config.state.joined_swarms import (
     Memberships,
     PrivateSwarm,
     is_successor,
@@ -23,18 +26,15 @@ from p2pmods.config.joined_swarms import (
     no_administrator_error,
     parse_invite,
 )
-from p2pmods.config.settings import BY_KEY
-from p2pmods.config.setup_record import FILE_NAME as SETUP_RECORD_FILE
-from p2pmods.config.sources import collect, is_usable, parse_raw_value
-from p2pmods.config.team_document import read_document
-from p2pmods.config.team_paths import SharedPaths
-from p2pmods.config.team_patterns import (
+from p2pmods.config.state.setup_record import FILE_NAME as SETUP_RECORD_FILE
+from p2pmods.config.state.team_document import read_document
+from p2pmods.config.values.team_patterns import (
     join_patterns,
     parse_team_patterns,
     subtract_patterns,
     team_patterns_from_goprivate,
 )
-from p2pmods.config.values import PUBLIC_SWARM, SwarmSetting
+from p2pmods.config.values.values import PUBLIC_SWARM, SwarmSetting
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.node.control.team_health import access_problem
 
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.reports.team import MembershipReport
     from p2pmods.config import Config
-    from p2pmods.config.tickets import Ticket
+    from p2pmods.config.values.tickets import Ticket
 
 
 class OutdatedInvite(UserError):

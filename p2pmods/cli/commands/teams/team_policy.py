@@ -27,16 +27,16 @@ from p2pmods.cli.go.team_pattern_check import reject_public_patterns
 from p2pmods.cli.options import complete_files, data_option, has_subcommand, team_option, yes_option
 from p2pmods.cli.report.rule_reach import unreached_lines
 from p2pmods.cli.terminal.output import echo, echo_err, plural, print_messages, require_yes, table, warn
-from p2pmods.config.joined_swarms import no_administrator_error, read_memberships
-from p2pmods.config.rule_warnings import rule_warnings
-from p2pmods.config.setup_record import read_setup_record
-from p2pmods.config.team_patterns import subtract_patterns
-from p2pmods.config.team_policy import parse_policy
+from p2pmods.config.settings.rule_warnings import rule_warnings
+from p2pmods.config.state.joined_swarms import no_administrator_error, read_memberships
+from p2pmods.config.state.setup_record import read_setup_record
+from p2pmods.config.values.team_patterns import subtract_patterns
+from p2pmods.config.values.team_policy import parse_policy
 from p2pmods.node.control.team_health import membership_problems
 
 if TYPE_CHECKING:
     from p2pmods.base.reports.team import DeniedNeeds, TeamReport
-    from p2pmods.config.team_policy import TeamPolicy
+    from p2pmods.config.values.team_policy import TeamPolicy
     from p2pmods.go.gomod.patterns import Patterns
 
 _WITH_ROUTES: Final = {"routes": "yes"}

@@ -25,9 +25,11 @@ from p2pmods.base.system.files import read_regular
 from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.cli.installer.go.open_programs import SavedSettings, restart_request
 from p2pmods.cli.terminal.output import echo, echo_command, warn
-from p2pmods.config import setup_record
-from p2pmods.config.broken_files import read_or_tolerate, tolerate
-from p2pmods.config.pattern_normalization import (
+from p2pmods.config.state import setup_record
+from p2pmods.config.state.broken_files import read_or_tolerate, tolerate
+from p2pmods.config.state.secret_files import write_private_json
+from p2pmods.config.state.setup_record import PrivateVia
+from p2pmods.config.values.pattern_normalization import (
     VIA_NODE,
     has_users_patterns,
     is_via_node,
@@ -35,10 +37,8 @@ from p2pmods.config.pattern_normalization import (
     via_node_except,
     without_via_node,
 )
-from p2pmods.config.private_lists import GO_NAMES
-from p2pmods.config.secret_files import write_private_json
-from p2pmods.config.setup_record import PrivateVia
-from p2pmods.config.team_patterns import NO_PATTERNS, split_patterns, subtract_patterns
+from p2pmods.config.values.private_lists import GO_NAMES
+from p2pmods.config.values.team_patterns import NO_PATTERNS, split_patterns, subtract_patterns
 from p2pmods.go.gocmd.run_go import find_go, find_real_go, read_go_env, run_go
 from p2pmods.go.gocmd.settings import MAX_ENV_FILE_SIZE, GoSettings, env_file, parse_env_file
 from p2pmods.go.gomod.goproxy import redact_goproxy
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.problems import Problem
     from p2pmods.cli.installer.rollback import Rollback
-    from p2pmods.config.setup_record import SetupRecord
+    from p2pmods.config.state.setup_record import SetupRecord
 
 AWAITS_EDITS: Final = "waits for the changes above"  # the state of `go` if a change `is_left_to_user`
 ADDED_FILE: Final = "go-private.json"

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING
 from p2pmods.base.suggested_commands import command_line
 from p2pmods.cli.commands.teams.team_plan import current_teams
 from p2pmods.cli.installer.go.editor import Stage, saved_settings
-from p2pmods.config.pattern_normalization import (
+from p2pmods.config.privacy.team_paths import SharedPaths
+from p2pmods.config.state.setup_record import read_setup_record
+from p2pmods.config.values.pattern_normalization import (
     has_users_patterns,
     is_via_node,
 )
-from p2pmods.config.private_lists import GO_NAMES
-from p2pmods.config.setup_record import read_setup_record
-from p2pmods.config.team_paths import SharedPaths
-from p2pmods.config.team_patterns import subtract_patterns
+from p2pmods.config.values.private_lists import GO_NAMES
+from p2pmods.config.values.team_patterns import subtract_patterns
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.verdict import via_git

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.errors import UsageError, UserError
 from p2pmods.base.suggested_commands import command_line, suggest
 from p2pmods.cli.installer.go.editor import Stage
-from p2pmods.config.pattern_normalization import (
+from p2pmods.config.state.setup_record import FILE_NAME, TOKEN_PATTERN
+from p2pmods.config.values.pattern_normalization import (
     has_users_patterns,
     is_via_node,
     without_via_node,
 )
-from p2pmods.config.setup_record import FILE_NAME, TOKEN_PATTERN
 from p2pmods.go.gomod.goproxy import redact_goproxy
 
 if TYPE_CHECKING:

@@ -18,10 +18,10 @@ from p2pmods.base.errors import printable
 from p2pmods.base.problems import Problem
 from p2pmods.base.system.programs import EXITING_PROCESS_ERRORS
 from p2pmods.cli.terminal.output import first_few
-from p2pmods.config.pattern_normalization import is_via_node
-from p2pmods.config.self_address import SelfAddresses
-from p2pmods.config.setup_record import TOKEN_PATTERN
-from p2pmods.config.values import Address
+from p2pmods.config.settings.self_address import SelfAddresses
+from p2pmods.config.state.setup_record import TOKEN_PATTERN
+from p2pmods.config.values.pattern_normalization import is_via_node
+from p2pmods.config.values.values import Address
 from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gocmd.settings import env_file
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
     from pathlib import Path
 
-    from p2pmods.config.setup_record import SetupRecord
+    from p2pmods.config.state.setup_record import SetupRecord
 
 _STRICT_URL: Final = re.compile(rf"http://[^/,|]+/{TOKEN_PATTERN}")
 _LEAKS: Final = "send private module paths to the old proxy"

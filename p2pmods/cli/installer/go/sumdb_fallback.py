@@ -20,7 +20,7 @@ from p2pmods.go.gomod.gosumdb import PUBLIC_NAME, parse_gosumdb
 
 if TYPE_CHECKING:
     from p2pmods.config import Config
-    from p2pmods.config.setup_record import SetupRecord
+    from p2pmods.config.state.setup_record import SetupRecord
 
 
 def fallback_problem(config: Config, record: SetupRecord | None) -> Problem | None:

@@ -16,9 +16,9 @@ from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.installer.service.log_file import start_failure
 from p2pmods.cli.installer.service.restarter import HOLD_TIMEOUT, MAX_IMMEDIATE_RESTARTS, POLL_INTERVAL
 from p2pmods.cli.installer.service.settings import find_restarter, saved_settings, settings_for, start_record
-from p2pmods.config import joined_swarms, setup_record
-from p2pmods.config.off_record import is_off
-from p2pmods.config.values import Address
+from p2pmods.config.state import joined_swarms, setup_record
+from p2pmods.config.state.off_record import is_off
+from p2pmods.config.values.values import Address
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -33,9 +33,9 @@ from p2pmods.cli.installer.service.settings import (
 )
 from p2pmods.cli.installer.service.systemd_unit_lookup import find_systemd_unit
 from p2pmods.cli.terminal.output import echo_err
-from p2pmods.config.docker import host_to_hold
-from p2pmods.config.off_record import is_off
-from p2pmods.config.settings import PREFIX
+from p2pmods.config.settings.docker import host_to_hold
+from p2pmods.config.settings.settings import PREFIX
+from p2pmods.config.state.off_record import is_off
 from p2pmods.store.datadir import identity_file
 from p2pmods.store.datadir.lifecycle import is_locked
 from p2pmods.store.datadir.node_leases import is_leased

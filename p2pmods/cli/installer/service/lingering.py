@@ -15,7 +15,7 @@ from p2pmods.base.problems import Problem
 from p2pmods.base.system.accounts import own_account
 from p2pmods.base.system.files import read_regular, write_atomic
 from p2pmods.cli.installer.service.settings import saved_settings, settings_file, settings_for
-from p2pmods.config.setup_record import strict_token
+from p2pmods.config.state.setup_record import strict_token
 
 if TYPE_CHECKING:
     from p2pmods.cli.installer.rollback import Rollback

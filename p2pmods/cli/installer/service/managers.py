@@ -28,13 +28,13 @@ from p2pmods.base.system.programs import invocation, look_path, windows_program
 from p2pmods.cli.installer.service import restarter
 from p2pmods.cli.installer.service.log_file import LOG_FILE, BoundedLog
 from p2pmods.cli.installer.service.settings import find_restarter, saved_settings, settings_file, start_record
-from p2pmods.config.data_directory import make_data_directory
+from p2pmods.config.state.data_directory import make_data_directory
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from p2pmods.cli.installer.service.settings import ServiceSettings
-    from p2pmods.config.values import Address
+    from p2pmods.config.values.values import Address
 
 NAME: Final = "p2pmods"
 SOCKET_UNIT: Final = f"{NAME}.socket"

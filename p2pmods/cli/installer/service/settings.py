@@ -25,19 +25,19 @@ from p2pmods.cli.installer.service.environment import (
 )
 from p2pmods.cli.installer.service.log_file import LOG_FILE, BoundedLog
 from p2pmods.cli.installer.service.restarter import ARGUMENTS, StartRecord
-from p2pmods.config.broken_files import read_or_tolerate
-from p2pmods.config.data_directory import make_data_directory
-from p2pmods.config.secret_files import write_private_json
-from p2pmods.config.settings import BY_KEY, PREFIX
-from p2pmods.config.sources import from_environment, from_flags, parse_raw_value, user_config_file
-from p2pmods.config.values import Address
+from p2pmods.config.settings.settings import BY_KEY, PREFIX
+from p2pmods.config.settings.sources import from_environment, from_flags, parse_raw_value, user_config_file
+from p2pmods.config.state.broken_files import read_or_tolerate
+from p2pmods.config.state.data_directory import make_data_directory
+from p2pmods.config.state.secret_files import write_private_json
+from p2pmods.config.values.values import Address
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     import psutil
 
-    from p2pmods.config.sources import RawValue
+    from p2pmods.config.settings.sources import RawValue
 
 MAX_FILE_SIZE: Final = 1 << 20  # bytes
 

@@ -12,7 +12,7 @@ from typing import Final
 from p2pmods.base.errors import UserError, printable
 from p2pmods.base.system.files import read_regular
 from p2pmods.base.system.onefile import launcher_pid
-from p2pmods.config.data_directory import read_node_json
+from p2pmods.config.state.data_directory import read_node_json
 from p2pmods.store.datadir.lifecycle import is_locked
 
 SYSTEM_UNITS: Final = Path("/etc/systemd/system")

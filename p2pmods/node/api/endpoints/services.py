@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.sessions.go_sessions import GoSessions
     from p2pmods.builds.sessions.session import Access, SessionRegistry
     from p2pmods.config import Config
-    from p2pmods.config.privacy import Privacy
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.node.api.bulk_fetch import BulkFetch
     from p2pmods.node.api.dashboard import DashboardKeys

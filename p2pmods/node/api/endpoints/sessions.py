@@ -15,7 +15,7 @@ from p2pmods.base.errors import StoreError, UserError
 from p2pmods.base.problems import NO_SUCH_SESSION
 from p2pmods.builds.projects.needs import Needs
 from p2pmods.builds.projects.registry import BuildSettings
-from p2pmods.config.private_lists import has_sumdb_mark
+from p2pmods.config.values.private_lists import has_sumdb_mark
 from p2pmods.node.control.request_body import Body, rejecting_value_errors
 from p2pmods.node.control.route_table import ControlRequest, UnknownResource, route
 from p2pmods.proxy.fetch.prefetch_plan import PrefetchPlan, project_files

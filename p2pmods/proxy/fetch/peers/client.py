@@ -30,7 +30,7 @@ from p2pmods.base.errors import (
     Unavailable,
 )
 from p2pmods.base.util.token_bucket import TokenBucket
-from p2pmods.config.machine_labels import short_id
+from p2pmods.config.values.machine_labels import short_id
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.all_meshes import directories, teams_first
 from p2pmods.mesh.transfer.by_hash import requests_for

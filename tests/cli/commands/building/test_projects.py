@@ -9,7 +9,7 @@ import time
 import pytest
 import trio
 
-from p2pmods.config.joined_swarms import format_invite
+from p2pmods.config.state.joined_swarms import format_invite
 from p2pmods.store.module_cache import ModuleCache
 from simulations.virtual.git_repos import GitHost
 from tests.builds.projects.samples import write_files

@@ -23,10 +23,10 @@ from p2pmods.cli.doctor import disk_checks
 from p2pmods.cli.doctor.disk_checks import check_disk
 from p2pmods.cli.doctor.node_state import describe_node
 from p2pmods.cli.doctor.private_route import check_private_route
-from p2pmods.config.joined_swarms import PrivateSwarm
-from p2pmods.config.load import load_config
-from p2pmods.config.setup_record import SetupRecord, write_setup_record
-from p2pmods.config.values import Address
+from p2pmods.config.settings.load import load_config
+from p2pmods.config.state.joined_swarms import PrivateSwarm
+from p2pmods.config.state.setup_record import SetupRecord, write_setup_record
+from p2pmods.config.values.values import Address
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.health import Finding, Severity, find_problems, settings_report
 from p2pmods.node.control.verdict import go_report

@@ -16,8 +16,8 @@ from p2pmods.cli.client.control_api import http_request
 from p2pmods.cli.commands.health.status import format_status, next_step
 from p2pmods.cli.commands.sharing.peers_offered_pause import format_offered, format_peers
 from p2pmods.cli.report.status_summary import summary_lines
-from p2pmods.config.setup_record import SetupRecord, write_setup_record
-from p2pmods.config.values import Address
+from p2pmods.config.state.setup_record import SetupRecord, write_setup_record
+from p2pmods.config.values.values import Address
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.node.control.health import attention, find_problems
 from p2pmods.node.control.store_reports import status_report

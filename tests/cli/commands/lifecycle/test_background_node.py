@@ -18,7 +18,7 @@ from p2pmods.cli.installer.service.lifecycle import remove_service
 from p2pmods.cli.installer.service.managers import service_manager
 from p2pmods.cli.installer.service.settings import saved_settings, settings_file
 from p2pmods.cli.installer.service_plan import plan_service, start_service
-from p2pmods.config.joined_swarms import PrivateSwarm
+from p2pmods.config.state.joined_swarms import PrivateSwarm
 from tests.cli.runner import is_one_error, p2pmods_in_process
 from tests.config.teams import write_joined_swarms
 

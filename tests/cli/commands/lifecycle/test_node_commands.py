@@ -18,7 +18,7 @@ import pytest
 import trio
 
 from p2pmods.cli.client.control_api import find_node
-from p2pmods.config.setup_record import SetupRecord, write_setup_record
+from p2pmods.config.state.setup_record import SetupRecord, write_setup_record
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.proxy.ingest.limits import ProofLimits
 from p2pmods.store.trust.evidence import SourceKind

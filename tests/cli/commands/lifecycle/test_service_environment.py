@@ -22,7 +22,7 @@ from p2pmods.cli.installer.service.settings import (
     write_settings,
 )
 from p2pmods.cli.installer.service_plan import plan_service
-from p2pmods.config.settings import SETTINGS
+from p2pmods.config.settings.settings import SETTINGS
 from p2pmods.go.gocmd.run_go import find_go
 from p2pmods.sources.upstream.vcs.client import VcsLimits, VersionControl
 from p2pmods.sources.upstream.vcs.env import go_environment
@@ -30,7 +30,7 @@ from p2pmods.sources.upstream.vcs.env import go_environment
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.config.settings import Setting
+    from p2pmods.config.settings.settings import Setting
 
 KEYS = {"AWS_ACCESS_KEY_ID": "hidden-1", "AWS_SECRET_ACCESS_KEY": "hidden-2"}
 S3 = {"bucket": "s3://modules"}

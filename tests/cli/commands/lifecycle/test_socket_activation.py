@@ -44,8 +44,8 @@ from p2pmods.cli.installer.service.managers import (
     systemd_unit,
 )
 from p2pmods.cli.installer.service.settings import ServiceSettings, saved_settings, settings_file, write_settings
-from p2pmods.config import docker
-from p2pmods.config.values import Address
+from p2pmods.config.settings import docker
+from p2pmods.config.values.values import Address
 from tests.cli.runner import p2pmods_in_process
 from tests.cli.sandbox import GREET, Sandbox, read_until
 

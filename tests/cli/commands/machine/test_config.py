@@ -9,7 +9,7 @@ import pytest
 
 from p2pmods.cli.client.settings_and_store import load_settings
 from p2pmods.cli.installer.service.settings import ServiceSettings, settings_to_save, write_settings
-from p2pmods.config.joined_swarms import Memberships, PrivateSwarm
+from p2pmods.config.state.joined_swarms import Memberships, PrivateSwarm
 from tests.cli.runner import p2pmods_in_process
 
 if TYPE_CHECKING:

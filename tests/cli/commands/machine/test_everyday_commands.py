@@ -20,7 +20,7 @@ from p2pmods.builds.replication.team import read_catalogs, write_catalogs
 from p2pmods.cli.installer.go.editor import read_env_file
 from p2pmods.cli.installer.service.managers import Background, Systemd
 from p2pmods.cli.installer.service.settings import saved_settings
-from p2pmods.config.joined_swarms import read_joined_swarms
+from p2pmods.config.state.joined_swarms import read_joined_swarms
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.replication.catalogs import ProjectSet

@@ -14,7 +14,13 @@ from p2pmods.base.errors import UserError
 from p2pmods.base.system import macos
 from p2pmods.cli.commands.machine import init
 from p2pmods.cli.installer.go.editor import read_env_file
-from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, new_secret, parse_invite, read_joined_swarms
+from p2pmods.config.state.joined_swarms import (
+    PrivateSwarm,
+    format_invite,
+    new_secret,
+    parse_invite,
+    read_joined_swarms,
+)
 from simulations.virtual.git_repos import GitHost
 from tests.cli.commands.machines import SECRET, TEAM
 from tests.cli.runner import answer, is_one_error, p2pmods

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from p2pmods.cli.installer.go.editor import read_env_file
-from p2pmods.config.joined_swarms import format_invite
+from p2pmods.config.state.joined_swarms import format_invite
 from tests.cli.commands.machines import TEAM, fails, succeeds
 from tests.cli.runner import answer
 from tests.polling import wait_until

@@ -17,8 +17,8 @@ from p2pmods.cli.client.control_api import RunningNode
 from p2pmods.cli.commands.machine import setup as setup_command
 from p2pmods.cli.installer.go.editor import read_env_file
 from p2pmods.config import load_config
-from p2pmods.config.joined_swarms import PrivateSwarm, format_invite, new_secret
-from p2pmods.config.setup_record import SetupRecord
+from p2pmods.config.state.joined_swarms import PrivateSwarm, format_invite, new_secret
+from p2pmods.config.state.setup_record import SetupRecord
 from p2pmods.go.gomod.patterns import Patterns
 from tests.cli.runner import is_one_error, p2pmods_in_process
 from tests.config.teams import write_joined_swarms

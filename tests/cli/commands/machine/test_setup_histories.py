@@ -15,8 +15,8 @@ from p2pmods.cli.installer.go import editor
 from p2pmods.cli.installer.go.editor import read_env_file
 from p2pmods.cli.installer.rollback import Rollback
 from p2pmods.cli.installer.service import lifecycle
-from p2pmods.config import off_record, setup_record
-from p2pmods.config.joined_swarms import PrivateSwarm, format_invite
+from p2pmods.config.state import off_record, setup_record
+from p2pmods.config.state.joined_swarms import PrivateSwarm, format_invite
 from p2pmods.go.gomod.patterns import Patterns
 from tests.cli.commands.machines import succeeds
 from tests.seeds import seeds

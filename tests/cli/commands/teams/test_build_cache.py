@@ -13,7 +13,7 @@ import trio
 
 from p2pmods.cli.commands.teams.build_cache import turn_on
 from p2pmods.cli.installer.build_cache import add_trimpath
-from p2pmods.config.build_cache_switch import is_on
+from p2pmods.config.state.build_cache_switch import is_on
 from tests.builds.buildcache.team import GO, HIGH, SHARED, Team, wait_for_go
 from tests.cli.runner import answer, p2pmods_in_process
 from tests.world import open_cluster, open_world

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from p2pmods.config.team_document import document_path, policy_copy_path
+from p2pmods.config.state.team_document import document_path, policy_copy_path
 from tests.cli.commands.machines import create_team, fails, succeeds
 from tests.cli.sandbox import GREET
 

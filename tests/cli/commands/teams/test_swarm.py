@@ -13,7 +13,7 @@ import pytest
 from p2pmods.base.suggested_commands import command_line
 from p2pmods.cli.client.control_api import NodeRefused
 from p2pmods.cli.main import run
-from p2pmods.config.joined_swarms import parse_invite
+from p2pmods.config.state.joined_swarms import parse_invite
 from p2pmods.mesh.team.rotation import Rotation
 from simulations import upstream_faults as faults
 from tests.cli.reports import is_one_error

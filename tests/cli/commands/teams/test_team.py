@@ -11,7 +11,7 @@ from dataclasses import replace
 
 import pytest
 
-from p2pmods.config.joined_swarms import format_invite, parse_invite, read_joined_swarms
+from p2pmods.config.state.joined_swarms import format_invite, parse_invite, read_joined_swarms
 from tests.cli.commands.machines import create_team, fails, succeeds
 from tests.cli.runner import answer, is_one_error
 from tests.cli.sandbox import GREET

@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.errors import UserError
 from p2pmods.base.problems import Problem
 from p2pmods.base.suggested_commands import suggest
-from p2pmods.config.settings import DERIVED, SETTINGS
-from p2pmods.config.sources import RawValue, is_override, parse_raw_value
+from p2pmods.config.settings.settings import DERIVED, SETTINGS
+from p2pmods.config.settings.sources import RawValue, is_override, parse_raw_value
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from p2pmods.base.reports.cli_json_output import SettingReport
     from p2pmods.base.reports.status import ConfigReport
-    from p2pmods.config.settings import Config, Setting
+    from p2pmods.config.settings.settings import Config, Setting
     from p2pmods.go.gocmd.settings import GoSettings
 
 # The node reloads the rules, and a different `data` belongs to a different node.

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import UserError
 from p2pmods.base.system.files import write_atomic
-from p2pmods.config.data_directory import make_data_directory
+from p2pmods.config.state.data_directory import make_data_directory
 
 if TYPE_CHECKING:
     from pathlib import Path

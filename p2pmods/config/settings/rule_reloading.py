@@ -13,16 +13,16 @@ from p2pmods.base.errors import UserError
 from p2pmods.base.problems import Problem
 from p2pmods.base.system.file_watch import Reloading
 from p2pmods.config.policy.rules import Rules
-from p2pmods.config.settings import BY_KEY
-from p2pmods.config.sources import RawValue, is_override, parse_raw_value, read_config_file, user_config_file
+from p2pmods.config.settings.settings import BY_KEY
+from p2pmods.config.settings.sources import RawValue, is_override, parse_raw_value, read_config_file, user_config_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from p2pmods.base.reports.modules import RulesReport
     from p2pmods.config.policy.rules import Rule
-    from p2pmods.config.settings import Config
-    from p2pmods.config.team_document import SavedDocument
+    from p2pmods.config.settings.settings import Config
+    from p2pmods.config.state.team_document import SavedDocument
 
 _KEYS: Final = ("deny", "allow")
 

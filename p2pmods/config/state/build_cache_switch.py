@@ -7,8 +7,8 @@ from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.base.system.state_files import BrokenFile, read_json
-from p2pmods.config.data_directory import make_data_directory
-from p2pmods.config.secret_files import write_private_json
+from p2pmods.config.state.data_directory import make_data_directory
+from p2pmods.config.state.secret_files import write_private_json
 from p2pmods.go.gocmd.settings import MAX_ENV_FILE_SIZE
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Final
 from p2pmods.base.errors import printable
 from p2pmods.config.policy.rule_intersection import intersect_allowed
 from p2pmods.config.policy.rules import parse_rules
-from p2pmods.config.team_patterns import NO_PATTERNS, join_patterns, parse_team_patterns
-from p2pmods.config.values import parse_cooldown, parse_patterns_text
+from p2pmods.config.values.team_patterns import NO_PATTERNS, join_patterns, parse_team_patterns
+from p2pmods.config.values.values import parse_cooldown, parse_patterns_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

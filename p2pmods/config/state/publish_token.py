@@ -6,7 +6,7 @@ import secrets
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.system.state_files import BrokenFile, read_json
-from p2pmods.config.secret_files import write_data_file
+from p2pmods.config.state.secret_files import write_data_file
 
 if TYPE_CHECKING:
     from pathlib import Path

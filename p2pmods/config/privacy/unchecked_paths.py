@@ -19,7 +19,7 @@ import structlog
 from p2pmods.base.errors import InvalidPath
 from p2pmods.base.system.state_files import BrokenFile, Invalid, read_json
 from p2pmods.base.util.listeners import Listeners
-from p2pmods.config.secret_files import write_private_json
+from p2pmods.config.state.secret_files import write_private_json
 from p2pmods.go.gomod.paths import check_path
 
 if TYPE_CHECKING:

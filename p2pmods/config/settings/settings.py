@@ -10,12 +10,12 @@ from dataclasses import dataclass, field, fields
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from p2pmods.base.errors import MalformedData, P2pmodsError
-from p2pmods.config import values
-from p2pmods.config.bucket_url import parse_bucket_url
-from p2pmods.config.joined_swarms import parse_swarm_setting
-from p2pmods.config.machine_labels import MAX_NAME_LENGTH
-from p2pmods.config.pattern_normalization import parse_user_patterns
 from p2pmods.config.policy.rules import format_rules, parse_rules
+from p2pmods.config.state.joined_swarms import parse_swarm_setting
+from p2pmods.config.values import values
+from p2pmods.config.values.bucket_url import parse_bucket_url
+from p2pmods.config.values.machine_labels import MAX_NAME_LENGTH
+from p2pmods.config.values.pattern_normalization import parse_user_patterns
 from p2pmods.go.gomod.goproxy import parse_goproxy
 from p2pmods.go.gomod.gosumdb import parse_gosumdb
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.reports.cli_json_output import SettingReport
     from p2pmods.config.policy.rules import Rule
-    from p2pmods.config.values import Address, DiskLimit, SwarmSetting, UploadLimit
+    from p2pmods.config.values.values import Address, DiskLimit, SwarmSetting, UploadLimit
     from p2pmods.go.gomod.goproxy import ProxyStep
     from p2pmods.go.gomod.gosumdb import SumdbSetting
     from p2pmods.go.gomod.patterns import Patterns

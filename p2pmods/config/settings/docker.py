@@ -15,7 +15,7 @@ from p2pmods.base.system.files import read_regular
 from p2pmods.base.system.linux_links import Link, read_links
 
 if TYPE_CHECKING:
-    from p2pmods.config.settings import Config
+    from p2pmods.config.settings.settings import Config
 
 BRIDGE_NAME: Final = "docker0"
 DEFAULT_BRIDGE_HOST: Final = "172.17.0.1"  # the address that Docker gives that bridge, unless it is in use

@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Final, Literal
 
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.util.addresses import join_host_port, parse_ip
-from p2pmods.config.machine_labels import is_machine_name
+from p2pmods.config.values.machine_labels import is_machine_name
 from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from p2pmods.config.tickets import Ticket
+    from p2pmods.config.values.tickets import Ticket
 
 MAX_VALUE_LENGTH: Final = 64 << 10  # characters; a GOPROXY or pattern list typically has a few hundred
 MAX_LIST_ITEMS: Final = 1000

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.config.pattern_normalization import normalize_patterns, parse_user_patterns
+from p2pmods.config.values.pattern_normalization import normalize_patterns, parse_user_patterns
 from p2pmods.go.gomod.patterns import Patterns, can_match
 
 if TYPE_CHECKING:

@@ -6,14 +6,14 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.config.pattern_normalization import (
+from p2pmods.config.values.pattern_normalization import (
     go_pattern_problem,
     is_via_node,
     parse_go_patterns,
     without_via_node,
 )
-from p2pmods.config.proxy_order import ProxyOrder
-from p2pmods.config.team_patterns import overbroad_pattern_error
+from p2pmods.config.values.proxy_order import ProxyOrder
+from p2pmods.config.values.team_patterns import overbroad_pattern_error
 from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gomod.patterns import Patterns, can_match
 

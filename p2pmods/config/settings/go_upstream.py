@@ -16,17 +16,17 @@ from urllib.parse import urlsplit
 from p2pmods.base.errors import UserError
 from p2pmods.base.problems import Problem
 from p2pmods.base.suggested_commands import suggest
-from p2pmods.config.private_lists import GO_NAMES
-from p2pmods.config.proxy_order import UPSTREAM, ProxyOrder, Steps, is_among
-from p2pmods.config.self_address import FALLBACK_MARK, SelfAddresses, with_upstream
-from p2pmods.config.setup_record import TOKEN_PATTERN, read_setup_record
+from p2pmods.config.settings.self_address import FALLBACK_MARK, SelfAddresses, with_upstream
+from p2pmods.config.state.setup_record import TOKEN_PATTERN, read_setup_record
+from p2pmods.config.values.private_lists import GO_NAMES
+from p2pmods.config.values.proxy_order import UPSTREAM, ProxyOrder, Steps, is_among
 from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gomod.goproxy import ProxyStep, format_goproxy
 
 if TYPE_CHECKING:
-    from p2pmods.config.settings import Config
-    from p2pmods.config.setup_record import SetupRecord
-    from p2pmods.config.values import Address
+    from p2pmods.config.settings.settings import Config
+    from p2pmods.config.state.setup_record import SetupRecord
+    from p2pmods.config.values.values import Address
     from p2pmods.go.gocmd.settings import GoValues
 
 # The origins of an upstream that no setting of the node has chosen.

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.errors import UserError
 from p2pmods.base.system.file_watch import Reloading
 from p2pmods.base.system.state_files import read_json
-from p2pmods.config.broken_files import read_or_tolerate
-from p2pmods.config.secret_files import write_data_file
+from p2pmods.config.state.broken_files import read_or_tolerate
+from p2pmods.config.state.secret_files import write_data_file
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.state_files import read_json
-from p2pmods.config.secret_files import write_private_json
-from p2pmods.config.setup_record import MAX_FILE_SIZE, parse_setup_record
+from p2pmods.config.state.secret_files import write_private_json
+from p2pmods.config.state.setup_record import MAX_FILE_SIZE, parse_setup_record
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.config.setup_record import SetupRecord
+    from p2pmods.config.state.setup_record import SetupRecord
 
 FILE_NAME: Final = "off.json"
 

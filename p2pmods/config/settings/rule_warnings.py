@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.config.policy.rules import Rule
-    from p2pmods.config.settings import Config
+    from p2pmods.config.settings.settings import Config
 
 MAX_WARNINGS: Final = 20
 MAX_SHOWN_PATTERNS: Final = 5  # A hint does not repeat a rule that has more.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 from urllib.parse import urlsplit
 
-from p2pmods.config.values import parse_text
+from p2pmods.config.values.values import parse_text
 
 SCHEMES: Final = ("s3", "gs", "az", "file")
 

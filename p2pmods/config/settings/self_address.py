@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 from urllib.parse import SplitResult, urlsplit
 
-from p2pmods.config.setup_record import TOKEN_PATTERN
-from p2pmods.config.values import Address, is_loopback_host
+from p2pmods.config.state.setup_record import TOKEN_PATTERN
+from p2pmods.config.values.values import Address, is_loopback_host
 from p2pmods.go.gomod.goproxy import split_goproxy
 
 if TYPE_CHECKING:

@@ -12,22 +12,10 @@ from typing import TYPE_CHECKING, Any, Final
 from p2pmods.base.errors import UserError
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.ci import is_ci_job
-from p2pmods.config.broken_files import tolerate, unreported_problems
-from p2pmods.config.go_upstream import UpstreamChooser
-from p2pmods.config.private_lists import (
-    GO_NAMES,
-    KEYS,
-    PrivateLists,
-    go_env_problems,
-    lists_from_go_env,
-    shell_lists,
-    sumdb_mark,
-)
-from p2pmods.config.saved_port import LISTEN_PORT_FILE, read_port
-from p2pmods.config.self_address import SelfAddresses, without_self
-from p2pmods.config.settings import BY_KEY, DERIVED, SETTINGS, Config
-from p2pmods.config.setup_record import read_setup_record
-from p2pmods.config.sources import (
+from p2pmods.config.settings.go_upstream import UpstreamChooser
+from p2pmods.config.settings.self_address import SelfAddresses, without_self
+from p2pmods.config.settings.settings import BY_KEY, DERIVED, SETTINGS, Config
+from p2pmods.config.settings.sources import (
     InvalidSetting,
     RawValue,
     collect,
@@ -37,8 +25,27 @@ from p2pmods.config.sources import (
     parse_raw_value,
     tolerate_value,
 )
-from p2pmods.config.tokens import tokens_path
-from p2pmods.config.values import AUTO_LIMIT, AUTO_SEED_LIMIT, DEFAULT_HOST, Address, SwarmSetting, unit_warning
+from p2pmods.config.state.broken_files import tolerate, unreported_problems
+from p2pmods.config.state.saved_port import LISTEN_PORT_FILE, read_port
+from p2pmods.config.state.setup_record import read_setup_record
+from p2pmods.config.state.tokens import tokens_path
+from p2pmods.config.values.private_lists import (
+    GO_NAMES,
+    KEYS,
+    PrivateLists,
+    go_env_problems,
+    lists_from_go_env,
+    shell_lists,
+    sumdb_mark,
+)
+from p2pmods.config.values.values import (
+    AUTO_LIMIT,
+    AUTO_SEED_LIMIT,
+    DEFAULT_HOST,
+    Address,
+    SwarmSetting,
+    unit_warning,
+)
 from p2pmods.go.gocmd.settings import GoSettings, env_file
 from p2pmods.go.gomod.goproxy import ProxyStep
 from p2pmods.go.gomod.gosumdb import PUBLIC_NAME, SumdbSetting, format_gosumdb
@@ -47,7 +54,7 @@ from p2pmods.go.gomod.patterns import Patterns
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from p2pmods.config.setup_record import SetupRecord
+    from p2pmods.config.state.setup_record import SetupRecord
 
 __all__ = ["default_data", "load_config", "load_offline", "load_private", "load_tokens_path", "may_serve_remote"]
 

@@ -15,15 +15,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.base.errors import problem_of
 from p2pmods.base.system.state_files import BrokenFile, read_json
-from p2pmods.config.joined_swarms import TEAM_DIRECTORY
-from p2pmods.config.secret_files import write_private_json
-from p2pmods.config.team_policy import TeamPolicy, parse_policy
+from p2pmods.config.state.joined_swarms import TEAM_DIRECTORY
+from p2pmods.config.state.secret_files import write_private_json
+from p2pmods.config.values.team_policy import TeamPolicy, parse_policy
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
-    from p2pmods.config.joined_swarms import PrivateSwarm
+    from p2pmods.config.state.joined_swarms import PrivateSwarm
 
 DIRECTORY: Final = TEAM_DIRECTORY
 MAX_FILE_SIZE: Final = 16 << 20  # bytes

@@ -22,10 +22,10 @@ from p2pmods.base.errors import UsageError, UserError, printable, problem_of
 from p2pmods.base.suggested_commands import quoted
 from p2pmods.base.system.files import read_regular
 from p2pmods.base.util.redact import redact_invalid_url
-from p2pmods.config.broken_files import tolerate
 from p2pmods.config.policy.rules import parse_rules
-from p2pmods.config.secret_files import permissions_warning
-from p2pmods.config.settings import BY_KEY, LOG_VARIABLE, PREFIX, SETTINGS, Setting
+from p2pmods.config.settings.settings import BY_KEY, LOG_VARIABLE, PREFIX, SETTINGS, Setting
+from p2pmods.config.state.broken_files import tolerate
+from p2pmods.config.state.secret_files import permissions_warning
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from functools import cached_property, reduce
 from typing import TYPE_CHECKING
 
-from p2pmods.config.team_document import read_documents
-from p2pmods.config.team_patterns import (
+from p2pmods.config.state.team_document import read_documents
+from p2pmods.config.values.team_patterns import (
     NO_PATTERNS,
     intersect_patterns,
     join_patterns,
@@ -24,10 +24,10 @@ from p2pmods.config.team_patterns import (
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from p2pmods.config.joined_swarms import PrivateSwarm
-    from p2pmods.config.settings import Config
-    from p2pmods.config.team_document import SavedDocument
-    from p2pmods.config.values import SwarmSetting
+    from p2pmods.config.settings.settings import Config
+    from p2pmods.config.state.joined_swarms import PrivateSwarm
+    from p2pmods.config.state.team_document import SavedDocument
+    from p2pmods.config.values.values import SwarmSetting
     from p2pmods.go.gomod.patterns import Patterns
 
 

@@ -48,9 +48,12 @@ import structlog
 from p2pmods.base.concurrency.request_context import current_context, using_context
 from p2pmods.base.errors import StoreError
 from p2pmods.base.system.state_files import BrokenFile, read_json
-from p2pmods.config.go_upstream import UpstreamChooser
-from p2pmods.config.pattern_normalization import EMPTY_VALUES
-from p2pmods.config.private_lists import (
+from p2pmods.config.privacy.team_paths import SharedPaths
+from p2pmods.config.privacy.unchecked_paths import CLONED_FILE_NAME, DOUBTFUL_FILE_NAME, UncheckedPaths
+from p2pmods.config.settings.go_upstream import UpstreamChooser
+from p2pmods.config.state.secret_files import write_private_json
+from p2pmods.config.values.pattern_normalization import EMPTY_VALUES
+from p2pmods.config.values.private_lists import (
     EVERYTHING,
     KEYS,
     PrivateLists,
@@ -60,11 +63,8 @@ from p2pmods.config.private_lists import (
     orders_of,
     sumdb_mark,
 )
-from p2pmods.config.proxy_order import OFF, UPSTREAM, ProxyOrder, Steps, before_upstream, expand, followable
-from p2pmods.config.secret_files import write_private_json
-from p2pmods.config.team_paths import SharedPaths
-from p2pmods.config.team_patterns import subtract_patterns
-from p2pmods.config.unchecked_paths import CLONED_FILE_NAME, DOUBTFUL_FILE_NAME, UncheckedPaths
+from p2pmods.config.values.proxy_order import OFF, UPSTREAM, ProxyOrder, Steps, before_upstream, expand, followable
+from p2pmods.config.values.team_patterns import subtract_patterns
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.go.gomod.patterns import Patterns
 
@@ -75,9 +75,9 @@ if TYPE_CHECKING:
 
     from p2pmods.base.problems import Problem
     from p2pmods.base.reports.status import PrivacyReport
-    from p2pmods.config.go_upstream import UpstreamChoice
-    from p2pmods.config.settings import Config
-    from p2pmods.config.values import Address, SwarmSetting
+    from p2pmods.config.settings.go_upstream import UpstreamChoice
+    from p2pmods.config.settings.settings import Config
+    from p2pmods.config.values.values import Address, SwarmSetting
     from p2pmods.go.gocmd.settings import GoSettings, GoValues
     from p2pmods.go.gomod.patterns import PathMatcher
 

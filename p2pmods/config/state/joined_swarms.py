@@ -27,11 +27,11 @@ from p2pmods.base.errors import UserError
 from p2pmods.base.problems import Problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.state_files import BrokenFile, read_json
-from p2pmods.config.data_directory import make_data_directory
-from p2pmods.config.secret_files import write_private_json
-from p2pmods.config.team_patterns import NO_PATTERNS, check_patterns, overbroad_pattern_error
-from p2pmods.config.tickets import Ticket
-from p2pmods.config.values import (
+from p2pmods.config.state.data_directory import make_data_directory
+from p2pmods.config.state.secret_files import write_private_json
+from p2pmods.config.values.team_patterns import NO_PATTERNS, check_patterns, overbroad_pattern_error
+from p2pmods.config.values.tickets import Ticket
+from p2pmods.config.values.values import (
     PUBLIC_SWARM,
     SWARM_NAME,
     Address,
