@@ -304,7 +304,7 @@ class Follower:
                 tree.go_lines,
                 stamp=stamp,
                 detached_at=detached_at,
-                licenses=tree.licenses,
+                hints=tree.hints,
             )
             if tree.problem or not location.is_known:
                 watch.retry_at = min(watch.retry_at, time.monotonic() + self._limits.reread_interval)

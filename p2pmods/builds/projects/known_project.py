@@ -30,12 +30,13 @@ class BuildSettings:
 
 
 @dataclass(frozen=True, slots=True)
-class Licenses:
+class PrivacyHints:
     """Whether a project itself `is_open_source`, and the paths of the `unlicensed` modules in its `vendor/`."""
 
     is_open_source: bool = False
     is_vendored: bool = False
     unlicensed: frozenset[str] = frozenset()
+    scripted: str = ""  # the private patterns in its Makefile and similar files
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +80,7 @@ class KnownProject:
     is_added: bool = False  # by `p2pmods projects add`, so it never rests
     is_confirmed: bool = field(default=False, kw_only=True)  # its `settings` are those for downloading its modules
     confirmed_private: tuple[PrivateLists, ...] = field(default=(), kw_only=True)  # `settings` always include these
-    licenses: Licenses = field(default=Licenses(), kw_only=True)
+    hints: PrivacyHints = field(default=PrivacyHints(), kw_only=True)
     is_local: bool = False  # an exclusion covers it
     real_path: str = ""
     id: bytes = field(default_factory=lambda: secrets.token_bytes(ID_SIZE))

@@ -16,6 +16,7 @@ import threading
 from collections import defaultdict
 from contextlib import suppress
 from functools import cache, cached_property
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import MalformedData
@@ -26,6 +27,7 @@ from p2pmods.builds.projects.registry import has_proxy
 from p2pmods.config.values.private_lists import PrivateLists, has_sumdb_mark, orders_of
 from p2pmods.config.values.proxy_order import ProxyOrder
 from p2pmods.config.values.team_patterns import subtract_patterns
+from p2pmods.go.gocmd.build_scripts import scripted_patterns
 from p2pmods.go.gomod.info import MAX_INFO, parse_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
@@ -33,7 +35,6 @@ from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
-    from pathlib import Path
 
     from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.config.privacy.privacy import Privacy
@@ -110,7 +111,9 @@ class PathReview:
         Its request would otherwise make them public, just because the user has once bypassed the Makefile.
         """
         known = self._projects.find(directory)
-        if known is not None and (patterns := [lists.narrowed().no_sumdb for lists in known.settings.private]):
+        patterns = [lists.narrowed().no_sumdb for lists in known.settings.private] if known else []
+        patterns.append(_narrowed(scripted_patterns(Path(directory))))
+        if any(patterns):
             is_hidden = self._privacy.private_for_client(private).matches
             named = {path for path in set(paths) if any(item.matches(path) for item in patterns)}
             self._privacy.remember_cloned({path for path in named if not is_hidden(path)})
@@ -205,12 +208,13 @@ class PathReview:
         self, projects: Sequence[KnownProject], paths: set[str], copies: _Copies, *, is_confirmed: bool
     ) -> set[str]:
         """Return those of `paths` that these projects of one repository show to be public."""
-        candidates = self._without_cloned(paths, copies)
+        scripted = _narrowed(",".join({project.hints.scripted for project in projects}))
+        candidates = {path for path in self._without_cloned(paths, copies) if not scripted.matches(path)}
         if not candidates or any(project.is_added and project.is_confirmed for project in projects):
             return candidates
-        if not is_confirmed and not all(project.licenses.is_open_source for project in projects):
+        if not is_confirmed and not all(project.hints.is_open_source for project in projects):
             return set()
-        vendored = frozenset[str]().union(*(project.licenses.unlicensed for project in projects))
+        vendored = frozenset[str]().union(*(project.hints.unlicensed for project in projects))
         candidates -= self._unlicensed(candidates, copies, vendored)
         if is_confirmed or (candidates == paths and any(map(copies.has_modules_of, projects))):
             return candidates
@@ -242,6 +246,10 @@ class PathReview:
         return _Copies(caches_of(projects, self._default_cache))
 
 
+def _narrowed(patterns: str) -> Patterns:
+    return PrivateLists(Patterns(patterns)).narrowed().private
+
+
 class _Copies:
     """What Go's module caches show about module paths during one review."""
 
@@ -252,7 +260,7 @@ class _Copies:
 
     def has_modules_of(self, project: KnownProject) -> bool:
         """Return whether there is any module to judge the project by."""
-        return project.licenses.is_vendored or any(self.licenses(need.path) for need in project.build)
+        return project.hints.is_vendored or any(self.licenses(need.path) for need in project.build)
 
     def _licenses(self, path: str) -> list[bool]:
         """Return whether each cached version is open source."""

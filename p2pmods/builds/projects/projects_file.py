@@ -19,7 +19,14 @@ import structlog
 from p2pmods.base.system.files import open_file, pwrite, read_regular, sync, unlink, write_atomic
 from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.builds.projects.exclusions import Exclusion, Exclusions
-from p2pmods.builds.projects.known_project import ID_SIZE, UNREAD, BuildSettings, Committed, KnownProject, Licenses
+from p2pmods.builds.projects.known_project import (
+    ID_SIZE,
+    UNREAD,
+    BuildSettings,
+    Committed,
+    KnownProject,
+    PrivacyHints,
+)
 from p2pmods.builds.projects.location import Location
 from p2pmods.config.values.private_lists import decode_lists, encode_lists
 from p2pmods.go.gocmd.build_mode import BuildMode
@@ -150,9 +157,10 @@ def _to_json(saved: Saved) -> dict[str, Any]:
             **_encode_use(project),
             **{name: texts[id(project.lists[name])] for name in _NEED_LISTS},
             "go_lines": sorted(project.go_lines),
-            "open_source": project.licenses.is_open_source,
-            "vendored": project.licenses.is_vendored,
-            "unlicensed": sort(project.licenses.unlicensed),
+            "open_source": project.hints.is_open_source,
+            "vendored": project.hints.is_vendored,
+            "unlicensed": sort(project.hints.unlicensed),
+            "scripted_private": project.hints.scripted,
             "problem": project.problem,
             "stamp": saved.stamps.get(project.directory, ""),
             "rest": rests.setdefault(texts[id(project.rest)], len(rests)),
@@ -256,7 +264,12 @@ def _parse(journal: Path, saved: Any) -> Saved:
             problem=str(item.get("problem", "")),
             is_confirmed=is_confirmed,
             confirmed_private=decode_lists(item.get("confirmed_private", item["private"] if is_confirmed else ())),
-            licenses=Licenses(bool(item.get("open_source")), bool(item.get("vendored")), unlicensed),
+            hints=PrivacyHints(
+                bool(item.get("open_source")),
+                bool(item.get("vendored")),
+                unlicensed,
+                str(item.get("scripted_private", "")),
+            ),
             checked_out_at=float(item.get("checked_out_at", 0)),
             location=location,
             committed=Committed(

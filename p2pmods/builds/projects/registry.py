@@ -38,7 +38,7 @@ from p2pmods.protocol.replication.needs import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
-    from p2pmods.builds.projects.known_project import Licenses
+    from p2pmods.builds.projects.known_project import PrivacyHints
     from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.config.values.private_lists import PrivateLists
     from p2pmods.go.gocmd.arguments import GoCommand
@@ -327,7 +327,7 @@ class Projects:
         *,
         stamp: str = "",
         detached_at: float = 0.0,
-        licenses: Licenses | None = None,
+        hints: PrivacyHints | None = None,
     ) -> KnownProject | None:
         """Replace the needs of a known project's working tree, its `problem` and its `location`, and return it.
 
@@ -343,9 +343,9 @@ class Projects:
                 changed = replace(changed, go_lines=frozenset(go_lines))
             if needs is not None:
                 changed = replace(changed, checked_out_at=detached_at if detached_at > old.at else 0.0)
-            if licenses is not None:
-                earlier = old.licenses.unlicensed if problem else ()
-                changed = replace(changed, licenses=replace(licenses, unlicensed=licenses.unlicensed.union(earlier)))
+            if hints is not None:
+                earlier = old.hints.unlicensed if problem else ()
+                changed = replace(changed, hints=replace(hints, unlicensed=hints.unlicensed.union(earlier)))
             if location is None:
                 return changed
             is_complete = location.is_known and not problem

@@ -8,22 +8,17 @@ from __future__ import annotations
 
 import os
 import re
-from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from p2pmods.base.errors import UserError
-from p2pmods.go.gocmd.project import read_bounded
+from p2pmods.go.gocmd.build_scripts import MAX_FILE_SIZE, SCRIPT_NAMES, find_scripts, read_script
 
-MAX_FILE_SIZE: Final = 256 << 10  # bytes
-MAX_FILES: Final = 32  # that are searched
-_SCRIPT_DIRECTORIES: Final = ("build", "hack", "make", "scripts")
 _RELEASE: Final = r"1\.[0-9]{1,3}(?:\.|rc)[0-9]{1,3}"
 _SETTING: Final = re.compile(rf"go({_RELEASE})(\+auto)?")
 _LINE: Final = re.compile(rf"^([^#\0\n]{{0,100}}?)(?<![0-9.])({_RELEASE})(?![0-9.])", re.MULTILINE)
 _NAMES: Final = (  # the most likely ones first
     re.compile(r"(?i)\.?(go(lang)?[-_.]?(version|toolchain)|tool-versions|versions)(\.[a-z]+)?"),
-    re.compile(r"(?i)(GNU)?makefile|justfile|taskfile\.ya?ml|\.?mise\.toml|go\.env|\.envrc|.+\.mk"),
+    SCRIPT_NAMES,
     re.compile(r"go\.work"),
     re.compile(r"go\.mod"),
 )
@@ -42,7 +37,7 @@ class ToolchainPin(NamedTuple):
 
     def read(self, directory: Path) -> str | None:
         """Like `setting_in`, for the working tree of the project in `directory`. Blocks."""
-        return self.setting_in(_read(directory / self.file))
+        return self.setting_in(read_script(directory / self.file))
 
 
 def find_pin(directory: Path, setting: str) -> ToolchainPin | None:
@@ -50,21 +45,11 @@ def find_pin(directory: Path, setting: str) -> ToolchainPin | None:
     if (named := _SETTING.fullmatch(setting)) is None:
         return None
     root = Path(os.path.realpath(directory))
-    for path in _likely_files(root)[:MAX_FILES]:
-        for prefix, release in _releases(_read(path)).items():
+    for path in find_scripts(root, _NAMES):
+        for prefix, release in _releases(read_script(path)).items():
             if release == named[1] and not prefix.endswith("v"):  # That would be a module's version.
                 return ToolchainPin(Path(os.path.relpath(path, root)).as_posix(), prefix)
     return None
-
-
-def _likely_files(root: Path) -> list[Path]:
-    """Return the candidates in `root`, at the top of its repository, and where scripts usually are."""
-    top = next((parent for parent in (root, *root.parents) if os.path.lexists(parent / ".git")), root)
-    paths = []
-    for directory in dict.fromkeys((root, top, *(top / name for name in _SCRIPT_DIRECTORIES))):
-        with suppress(OSError):
-            paths += sorted(directory.iterdir())
-    return [path for names in _NAMES for path in paths if names.fullmatch(path.name) and path.name.isprintable()]
 
 
 def _releases(content: bytes) -> dict[str, str]:
@@ -74,10 +59,3 @@ def _releases(content: bytes) -> dict[str, str]:
     for prefix, release in _LINE.findall(text):
         found.setdefault("".join(prefix.split()), set()).add(release)
     return {prefix: min(releases) for prefix, releases in found.items() if len(releases) == 1}
-
-
-def _read(path: Path) -> bytes:
-    try:
-        return read_bounded(path, MAX_FILE_SIZE)
-    except UserError:
-        return b""

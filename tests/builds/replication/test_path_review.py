@@ -104,3 +104,16 @@ async def test_command_that_lacks_the_projects_pattern_causes_no_lookup(world, c
     await wait_kept(node, WIDGET)
     await node.wait_proven()
     assert world.request_count(f"lookup/{SECRET.path}") == 0
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [("Makefile", "export GOPRIVATE := $(OLD),*,corp.example\r\n"), (".envrc", "export GONOSUMDB='corp.example/*'")],
+)
+async def test_first_private_module_of_a_confirmed_project_is_withheld(world, cluster, name, text):
+    node = await cluster.start("ann", replicate="own")
+    write_files(world.directory / "shop", {name: text})
+    shop = await add_project(world, node, world.publish())
+    write_files(shop, project_files(world, *map(world.publish, (SECRET, GADGET))))
+    await wait_kept(node, GADGET)
+    assert (world.request_count(SECRET.path), (await node.status())["projects"]["withheld"]) == (0, 1)
