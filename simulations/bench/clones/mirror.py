@@ -88,9 +88,9 @@ class GrowingMirror(CacheFiller):
         """Try to add the files for these request paths. Return those whose 404 the real upstream would not send."""
         files = {path: _LOOKUP.sub(r"\1/@v/\2.mod", path.lstrip("/")) for path in not_found}
         self._add(set(files.values()))
-        return sorted(
-            path for path, file in files.items() if path.startswith("/tile/") or (self._files / file).exists()
-        )
+        roots = [self._files, *self._files.glob("sumdb/*")]
+        added = {path for path in files if any((root / path.lstrip("/")).exists() for root in roots)}
+        return sorted(path for path in files if path in added or path.startswith("/tile/"))
 
     def _listed_files(self, clone: Clone) -> Iterator[str]:
         """Yield the files in go.sum files and the pinned toolchains, at every commit that a node may keep."""
