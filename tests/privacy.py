@@ -19,7 +19,7 @@ class FixedPrivacy:
     """Hides the paths that match `patterns` from every recipient."""
 
     state = ()
-    unchecked = SimpleNamespace(all=frozenset, release=lambda _paths: None, on_change=Listeners())
+    unchecked = doubtful = SimpleNamespace(all=frozenset, release=lambda _paths: None, on_change=Listeners())
 
     def __init__(self, patterns: str = "", goproxy: str = "off") -> None:
         self._steps = parse_goproxy(goproxy)
@@ -36,6 +36,9 @@ class FixedPrivacy:
     is_newly_unchecked = is_unchecked
 
     def reveal_recorded(self, paths, has_record) -> None:
+        pass
+
+    def vouch(self, paths) -> None:
         pass
 
     def upstream(self):

@@ -193,7 +193,7 @@ class GoReport(TypedDict):
 
     set_up: bool  # whether `p2pmods setup` has been run and not undone
     uses_node: bool  # whether GOPROXY leads to the node
-    after_proxy: NotRequired[bool]  # present if `go` tries another proxy before the node
+    after_proxy: NotRequired[bool]  # whether `go` tries another proxy before the node
     strict: bool  # whether the node is the only entry
     exposes_private: NotRequired[bool]  # whether GONOPROXY routes private paths to the node, but GOPROXY does not
     via_git: NotRequired[str]  # the teams' private paths that `go` downloads from Git by itself, as patterns

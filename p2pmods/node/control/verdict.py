@@ -53,11 +53,10 @@ def go_report(data: Path, values: Mapping[str, str], api: str | None) -> GoRepor
     go: GoReport = {
         "set_up": record is not None,
         "uses_node": settings.uses_node,
+        "after_proxy": settings.uses_node and bool(settings.before),
         "strict": strict,
         "exposes_private": is_via_node(settings.no_proxy.text) and not strict,
     }
-    if settings.uses_node and settings.before:
-        go["after_proxy"] = True
     if is_off(data):
         go["off"] = True
     return go
