@@ -38,7 +38,7 @@ class FixedPrivacy:
     def reveal_recorded(self, paths, has_record) -> None:
         pass
 
-    def vouch(self, paths) -> None:
+    def assume_public(self, paths) -> None:
         pass
 
     def upstream(self):

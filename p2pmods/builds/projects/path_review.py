@@ -6,7 +6,7 @@ open-source project needs no confirmation if all of its modules on this machine 
 
 Even a download may lack the patterns, if a Makefile has already fetched the private modules. So a module without
 evidence is a *suspect* if it got here without the node and has no open-source license, or if `go` has cloned it. A
-suspect keeps a download from confirming, and stays doubtful. The user can vouch for it, unless it was cloned. A
+suspect keeps a download from confirming, and stays doubtful. The user can confirm it, unless it was cloned. A
 proxy before the node in GOPROXY explains a missing license, so such a module only stays unchecked.
 """
 
@@ -60,7 +60,7 @@ class PathReview:
         self._reviewed: object = None
 
     def update(self, others: Iterable[str] = ()) -> None:
-        """Review the projects, and `others` that no project vouches for. Call this before any work on their paths."""
+        """Review the projects, and `others` that belong to no project. Call this before any work on their paths."""
         with self._lock:
             state = self._projects.version, self._privacy.state
             if state != self._reviewed:
@@ -135,7 +135,7 @@ class PathReview:
             self._privacy.withhold(self._unknown(suspects if is_confirmed else candidates))
         elif has_downloaded:
             self._privacy.remember_unchecked(explained)
-            self._privacy.vouch(paths)
+            self._privacy.assume_public(paths)
             if known is not None:
                 self._confirm(known, private, private)
 
@@ -164,7 +164,7 @@ class PathReview:
             copies = self._copies([known])
             unknown = self._unknown({path for path in paths if not any(lists.hides(path) for lists in private)})
             trusted = self._without_cloned(unknown, copies)
-            self._privacy.vouch(trusted)
+            self._privacy.assume_public(trusted)
             # A closed-source clone that no pattern explains shows that these are not the real settings.
             if all(any(copies.licenses(path)) for path in unknown - trusted):
                 self._confirm(known, known.settings.private, private)
@@ -201,7 +201,7 @@ class PathReview:
             pending = {path for path in needed & unknown if not any(item.hides(path) for item in private)}
             doubtful |= pending
             is_confirmed = not confirmed.isdisjoint([(repository, False), (repository, has_sumdb_mark(private))])
-            self._privacy.vouch(self._trusted(members, pending, copies, is_confirmed=is_confirmed))
+            self._privacy.assume_public(self._trusted(members, pending, copies, is_confirmed=is_confirmed))
         self._privacy.withhold(doubtful)
 
     def _trusted(

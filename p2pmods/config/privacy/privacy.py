@@ -191,7 +191,7 @@ class Privacy:
         self.unchecked = UncheckedPaths(config.data)
         self.doubtful = UncheckedPaths(config.data, DOUBTFUL_FILE_NAME)
         self._cloned = UncheckedPaths(config.data, CLONED_FILE_NAME)
-        self._vouched: set[str] = set()
+        self._assumed_public: set[str] = set()
         self._file = config.data / FILE_NAME
         self._remembered: tuple[PrivateLists, ...] = (EVERYTHING,)  # the lists of all commands seen so far
         self._damage: BrokenFile | None = None
@@ -454,7 +454,7 @@ class Privacy:
 
     def is_doubtful(self, path: str) -> bool:
         """Return whether `path` may be private although no pattern says so. A command's own request has no doubt."""
-        has_doubt = self.is_cloned(path) or (self.doubtful.matches(path) and not self.is_vouched(path))
+        has_doubt = self.is_cloned(path) or (self.doubtful.matches(path) and not self.is_assumed_public(path))
         if not has_doubt or _decision_for(path).command_lists is not None:
             return False
         return not self.is_named(path) and not self._is_known_to_sumdb(path)
@@ -464,7 +464,7 @@ class Privacy:
         return self._cloned.matches(path) and self.unchecked.matches(path) and not self._is_known_to_sumdb(path)
 
     def remember_cloned(self, paths: set[str]) -> None:
-        """Keep paths doubtful and unchecked even if someone vouches for them, or deletes their clones. Blocks."""
+        """Keep paths doubtful and unchecked even after `assume_public`, or once their clones are gone. Blocks."""
         self._cloned.add(paths)
         self.remember_unchecked(paths)
 
@@ -472,19 +472,19 @@ class Privacy:
         """Return whether a pattern decides about `path`. An earlier command's `*` says nothing about it."""
         return self._hides((lists.narrowed() for lists in self._client_lists_for(path)), path)
 
-    def is_vouched(self, path: str) -> bool:
-        return path in self._vouched and not self.is_cloned(path)
+    def is_assumed_public(self, path: str) -> bool:
+        return path in self._assumed_public and not self.is_cloned(path)
 
-    def vouch(self, paths: Iterable[str]) -> None:
+    def assume_public(self, paths: Iterable[str]) -> None:
         """End the doubt about paths that a request or trusted settings treat as public. Patterns still apply."""
         for path in paths:
-            if len(self._vouched) < MAX_PUBLIC_PATHS:
-                self._vouched.add(path)
+            if len(self._assumed_public) < MAX_PUBLIC_PATHS:
+                self._assumed_public.add(path)
             self.doubtful.release([path])
 
     def withhold(self, paths: Iterable[str]) -> None:
-        """Save `paths` as doubtful, unless something has vouched for them. Blocks."""
-        self.doubtful.add(path for path in paths if not self.is_vouched(path))
+        """Save `paths` as doubtful, unless they are assumed to be public. Blocks."""
+        self.doubtful.add(path for path in paths if not self.is_assumed_public(path))
         self.doubtful.save_releases()
 
     def is_newly_unchecked(self, path: str) -> bool:

@@ -223,7 +223,7 @@ class App:
         is_download = isinstance(route, FileRoute) and route.key.kind is not FileKind.INFO and not is_toolchain(path)
         is_hidden = any(lists.hides(path) for lists in access.private or ())
         if (is_download or access.is_public_only) and not (is_hidden or access.is_provisional):
-            self._privacy.vouch([path])
+            self._privacy.assume_public([path])
         if is_download and access.session is not None:
             access.session.has_downloaded = True
 

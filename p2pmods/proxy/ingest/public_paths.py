@@ -80,18 +80,22 @@ class PublicPaths:
             raise
         self.public, self.withheld = frozenset(candidates - unknown), frozenset(unknown)
         self._privacy.unchecked.release(unchecked - unknown)
-        self._privacy.vouch(doubtful - unknown)
+        self._privacy.assume_public(doubtful - unknown)
 
     def is_obvious(self, path: str) -> bool:
         """Return whether there is evidence for a project's path that needs no search. Raises StoreError."""
-        return self._privacy.is_vouched(path) or is_on_public_host(path) or self._store.file_rows.has_proven_mod(path)
+        return (
+            self._privacy.is_assumed_public(path)
+            or is_on_public_host(path)
+            or self._store.file_rows.has_proven_mod(path)
+        )
 
     def without_evidence(self, paths: set[str], unless: Callable[[str], bool] = lambda _path: False) -> set[str]:
         """Return those of a project's `paths` that are not known to be public. Blocks. Raises StoreError."""
-        candidates = {path for path in paths if not self._privacy.is_vouched(path) and not unless(path)}
+        candidates = {path for path in paths if not self._privacy.is_assumed_public(path) and not unless(path)}
         doubtful = {path for path in candidates if not self.is_obvious(path)}
         unknown = self._unrecorded(doubtful) if doubtful else set()
-        self._privacy.vouch(candidates - unknown)
+        self._privacy.assume_public(candidates - unknown)
         return unknown
 
     def _unrecorded(self, paths: set[str]) -> set[str]:

@@ -63,7 +63,7 @@ async def _fetch(node: NodeServices, request: ControlRequest) -> Response:
     session, cached, remaining = await _count_cached(node, request.body)
     wanted = dict.fromkeys(key for _, key in remaining if key is not None)
     if not session.is_offline:
-        node.privacy.vouch(key.module.path for key in (*cached, *wanted))
+        node.privacy.assume_public(key.module.path for key in (*cached, *wanted))
     lines = node.bulk_fetch(Access(replace(session, prefetch_plan=None), strict=True), wanted, cached)
     return Response(200, [("Content-Type", "application/jsonl"), NO_STORE], lines)
 
