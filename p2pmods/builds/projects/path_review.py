@@ -183,7 +183,9 @@ class PathReview:
         projects = self._projects.all()
         lists = {id(needs): needs for project in projects for needs in project.lists.values()}
         paths = {key: {need.path for need in needs} for key, needs in lists.items()}
-        unknown = self._unknown(set[str]().union(*paths.values()))
+        all_paths = set[str]().union(*paths.values())
+        unknown = self._unknown(all_paths)
+        self._keep_direct_unchecked(all_paths - unknown)
         # GOSUMDB=off names no path, so a confirmation with it says nothing about a build without it.
         confirmed = {
             (project.repository, has_sumdb_mark(project.confirmed_private))
@@ -203,6 +205,13 @@ class PathReview:
             is_confirmed = not confirmed.isdisjoint([(repository, False), (repository, has_sumdb_mark(private))])
             self._privacy.assume_public(self._trusted(members, pending, copies, is_confirmed=is_confirmed))
         self._privacy.withhold(doubtful)
+
+    def _keep_direct_unchecked(self, paths: set[str]) -> None:
+        """Require evidence for the lookup of a path that only GONOPROXY matches. A Makefile may add GONOSUMDB."""
+        privacy = self._privacy
+        named = (path for path in paths if not privacy.is_assumed_public(path))
+        direct = {path for path in named if privacy.may_ask_sumdb(path) and not privacy.may_ask_proxy(path)}
+        privacy.remember_unchecked(self._public.without_evidence(direct))
 
     def _trusted(
         self, projects: Sequence[KnownProject], paths: set[str], copies: _Copies, *, is_confirmed: bool

@@ -125,6 +125,8 @@ async def test_resting_project_offers_only_its_private_files_and_regains_a_lost_
     files = project_files(world, LIB, WIDGET)
     shop = write_files(world.directory / "shop", files)
     await ann.control("POST", "sessions", {"go_sum": files["go.sum"], "project": str(shop)})
+    for module in LIB, WIDGET:  # These downloads show where each path may be sent.
+        await ann.file(module, "zip")
     git(write_files(world.directory / "secret", {"README": ""}), "init")
     secret = await add_project(world, ann, name="secret", local=True)
     files = project_files(world, world.publish(NEW_LIB, recorded=False))
@@ -150,6 +152,7 @@ async def test_private_version_of_a_release_stays_protected_when_it_is_used_and_
     await wait_until(lambda: offered(ann) == {LIB})
     shop = world.directory / release(world, LIB, WIDGET)
     await ann.control("POST", "sessions", {"go_sum": go_sum(world, WIDGET), "project": str(shop)})
+    await ann.file(WIDGET, "mod")  # This shows that the path is public.
     bob = await start(cluster, "bob", ann)
     await wait_until(lambda: f"{LIB}.zip" in bob.node.commands.projects.last_copies.record().names)
     await wait_until(lambda: offered(ann) == {LIB, WIDGET})
