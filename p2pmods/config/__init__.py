@@ -1,4 +1,4 @@
-"""A node's settings, its privacy rules, and the small files that commands keep in the data directory.
+"""A node's settings, its privacy rules, and the state files that commands keep in the data directory.
 
 Each folder imports only from those below it:
 

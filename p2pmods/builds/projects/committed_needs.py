@@ -56,7 +56,7 @@ class RestCollector:
         return tuple(sorted(self._needs, key=lambda need: need.is_zip and not self._needs[need]))[:MAX_REST]
 
     def add_stray_zips(self) -> None:
-        """Add the zips of go.work.sum that no go.mod requires. A dependency that the workspace upgrades may."""
+        """Add the zips of go.work.sum that no go.mod requires. An upgraded dependency may still import one."""
         self._needs |= dict.fromkeys(sorted(self._strays.difference(self._needs)), False)
 
     async def read(self, reader: CommitReader, modules: Sequence[TrackedModule]) -> None:

@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 
 # How much a teammate's set matters, by its ID. Any other set is a project.
 _DEMANDS: Final = {PUBLISHED: Demand.USED, USED: Demand.USED, REPOSITORIES: Demand.REPOSITORY}
-# The room in a catalog that the active projects leave to the extra sets and the resting projects.
+# The space in a catalog that the active projects leave to the extra sets and the resting projects.
 _RESERVED_SETS: Final = 16
 _RESERVED_FILES: Final = 3 * MAX_NEEDS
 

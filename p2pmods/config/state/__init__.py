@@ -1,4 +1,4 @@
-"""The small files that commands keep in the data directory.
+"""The state files that commands keep in the data directory.
 
 `data_directory.py` creates that directory, and `secret_files.py` writes files that only their owner can read. Most
 other modules each read or write one file.
