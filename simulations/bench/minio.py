@@ -1,15 +1,13 @@
-"""A real S3 server for the benchmarks and the lab: MinIO, with fixed keys and without its network services."""
+"""A real S3 server for the benchmarks: MinIO, with fixed keys and without its network services."""
 
 from __future__ import annotations
 
-import json
 import shutil
 import socket
 import tempfile
 import time
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -56,23 +54,6 @@ class Minio:
         environ = self.workspace.environ(None, **self.settings(""))
         with Child(python("-c", program), directory=ROOT, environ=environ, deadline=REQUEST_TIMEOUT) as child:
             return child.finish()
-
-    def allow_anonymous_reads(self) -> None:
-        """Let anyone download the bucket's objects. obstore cannot set a policy, so `curl` signs the request."""
-        statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject"}
-        policy = {"Version": "2012-10-17", "Statement": [statement | {"Resource": f"arn:aws:s3:::{NAME}/*"}]}
-        body = json.dumps(policy)
-        arguments = ["curl", "-fsS", "--cacert", str(self.workspace.authority), "-X", "PUT", "--data-binary", body]
-        arguments += ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", f"{ACCESS_KEY}:{SECRET_KEY}"]
-        arguments += ["-H", f"x-amz-content-sha256: {sha256(body.encode()).hexdigest()}"]
-        arguments += [f"{self.endpoint}/{NAME}?policy="]
-        with Child(arguments, directory=ROOT, environ=self.workspace.environ(), deadline=START_TIMEOUT) as child:
-            child.finish()
-
-    def keys(self, prefix: str) -> set[str]:
-        """Return the keys under `prefix`, relative to it."""
-        objects = (self.directory / prefix).rglob("xl.meta")
-        return {file.parent.relative_to(self.directory / prefix).as_posix() for file in objects}
 
 
 @contextmanager

@@ -154,15 +154,6 @@ def upstream_bytes() -> int:
         return int(child.finish())
 
 
-@contextmanager
-def upstream_cut_off() -> Iterator[None]:
-    """Within `far_upstream`, silently drop all packets to the upstream for the duration of the block."""
-    server = _host("far", UPSTREAM)
-    server.run("ip", "addr", "del", f"{UPSTREAM}/24", "dev", "eth0")
-    yield
-    server.run("ip", "addr", "add", f"{UPSTREAM}/24", "dev", "eth0")
-
-
 def _host(name: str, address: str) -> Host:
     return Host(f"p2pbench-{os.getpid()}-{name}", address)
 

@@ -1,4 +1,4 @@
-"""What the `bucket` and `https` benchmarks and the lab's `server` scenario share: seeds, tokens and `go` clients."""
+"""What the `bucket` and `https` benchmarks share: seeds, tokens and `go` clients."""
 
 from __future__ import annotations
 
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from simulations.bench.workspace import Proxy, Workspace
 
 _GO_ERROR: Final = re.compile(r"^(?!# get |go: downloading ).+(\n\t.*)*", re.MULTILINE)  # With its indented lines.
-PRIVATE_PATTERN: Final = "corp.example"
 LARGE: Final = ModuleVersion("github.com/klauspost/compress", "v1.18.0")  # 39 MB
 # The modules that many clients download at once: three of Caddy's four largest zips, and nine ordinary ones. The
 # largest, google.golang.org/api, would make each client spend most of its time unpacking files.
@@ -71,9 +70,9 @@ def https_url(port: int) -> str:
     return f"https://127.0.0.1:{port}"
 
 
-def create_token(node: BenchNode, name: str, *flags: str) -> str:
+def create_token(node: BenchNode, name: str) -> str:
     """Create a named token, and return its secret."""
-    return str(json.loads(node.command("token", "create", name, "--json", *flags))["token"])
+    return str(json.loads(node.command("token", "create", name, "--json"))["token"])
 
 
 def wait_uploaded(workspace: Workspace, node: BenchNode) -> None:
@@ -87,10 +86,9 @@ def wait_uploaded(workspace: Workspace, node: BenchNode) -> None:
 
 @dataclass(frozen=True, slots=True)
 class GoClient:
-    """A running `go` command, and the directory in its module cache that has the downloaded files."""
+    """A running `go` command."""
 
     child: Child
-    downloads: Path
 
     def failure(self) -> str:
         """Wait for the command. Return its first error message, or an empty string if it succeeded."""
@@ -103,22 +101,15 @@ class GoClient:
 
 
 @contextmanager
-def go_client(
-    workspace: Workspace, graph: Graph, proxy: Proxy, *arguments: str, token: str = "", go_sum: bool = True
-) -> Iterator[GoClient]:
-    """Start `go` in a copy of the graph's project, as on a new machine that has `token` in its .netrc.
-
-    Without the go.sum, `go` looks up every module in the checksum database.
-    """
+def go_client(workspace: Workspace, graph: Graph, proxy: Proxy, *arguments: str, token: str) -> Iterator[GoClient]:
+    """Start `go` in a copy of the graph's project, as on a new machine that has `token` in its .netrc."""
     with tempfile.TemporaryDirectory(prefix="client-", dir=workspace.memory) as directory:
         project, gopath, netrc = (Path(directory, name) for name in ("project", "gopath", "netrc"))
-        shutil.copytree(graph.directory, project, ignore=None if go_sum else shutil.ignore_patterns("go.sum"))
+        shutil.copytree(graph.directory, project)
         hosts = [url.removeprefix("https://") for url in proxy.goproxy.replace("|", ",").split(",") if token]
         netrc.write_text("".join(f"machine {host} login go password {token}\n" for host in hosts))
         cache = gopath / "pkg" / "mod"
-        environ = workspace.environ(
-            proxy, GOPATH=str(gopath), GOMODCACHE=str(cache), NETRC=str(netrc), GONOSUMDB=PRIVATE_PATTERN
-        )
+        environ = workspace.environ(proxy, GOPATH=str(gopath), GOMODCACHE=str(cache), NETRC=str(netrc))
         deadline = workspace.plan.download_deadline
         with Child([str(workspace.go), *arguments], directory=project, environ=environ, deadline=deadline) as child:
-            yield GoClient(child, cache / "cache" / "download")
+            yield GoClient(child)

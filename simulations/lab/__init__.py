@@ -6,22 +6,17 @@ Start with README.md, and then `__main__.py`. The scenarios are:
 - `overhead`: `lan_overhead.py`, with `time_breakdown.py`.
 - `upgrade`: `upgrade.py`.
 - `faults`: `faults.py`, `fault_scenario.py` and `fault_runner.py`.
-- `neighbour`: `offline_peer.py` and `peer_loss.py`.
-- `breakages`: `origin_failures.py`.
-- `canary`: `privacy_canary.py` and `team_privacy.py`, with `capture.py` and `leak_search.py`.
-- `team`: `team_setup.py`, with `office.py` and `workstation.py`.
 - `day`: the package `day`.
 - `year`: the package `year`.
 - `workshop` and `crowd`: the package `workshop`.
-- `server`: `server.py`, on the network of the `bucket` benchmark.
+- `replication`: `replication_cost.py`.
 - `compiled`: `build_cache.py`.
 - `arrival`: `simultaneous_start.py`.
 - `quiet`: `idle.py`.
 - `soak`: `soak.py`.
-- `sleeper`: `suspend_resume.py`.
 
 `netns.py` builds the network, and `machines.py` runs nodes and `go` on it. `upstream.py`, `code_host.py`,
-`github.py`, `ssh_host.py`, `name_server.py` and `sumdb.py` are the servers. The `*_node.py` modules run p2pmods with
+`github.py`, `ssh_host.py` and `name_server.py` are the servers. The `*_node.py` modules run p2pmods with
 one part patched.
 
 A "storm" is a run in which all machines download the same project at the same time. The fields of the result classes

@@ -19,25 +19,15 @@ from p2pmods.go.gocmd.run_go import find_go
 from simulations.bench.children import BenchFailed
 from simulations.bench.plan import FULL
 from simulations.bench.remote_upstream import DEFAULT_CACHE
-from simulations.bench.team_server import caddy_mirror
 from simulations.bench.upgrade_mirrors import project_upgrade
 from simulations.bench.workspace import ROOT, open_workspace, users_proxy
 from simulations.lab import (
     build_cache,
     idle,
     lan_overhead,
-    large_team,
-    origin_failures,
-    outage_drill,
-    privacy_canary,
     replication_cost,
-    server,
     simultaneous_start,
     soak,
-    suspend_resume,
-    team_administration,
-    team_privacy,
-    team_setup,
     upgrade,
 )
 from simulations.lab.caddy_subsets import make_subsets
@@ -50,13 +40,8 @@ from simulations.lab.flash_crowd import FlashCrowd, StormResult
 from simulations.lab.machines import Machine, base_environ, running_upstream
 from simulations.lab.mirrors import MIRRORS, mirror_named
 from simulations.lab.netns import open_lab, unavailable_reason
-from simulations.lab.office import OFFICE_MACHINES, open_office
-from simulations.lab.offline_peer import build_from_offline_peer
-from simulations.lab.origin_failures import build_after_each
-from simulations.lab.privacy_canary import search_for_canaries
 from simulations.lab.projects import get_project
 from simulations.lab.synthetic_projects import SYNTHETIC_PROJECTS
-from simulations.lab.team_privacy import search_outside_team
 from simulations.lab.workshop import crowd as workshop_crowd
 from simulations.lab.workshop import matrix
 from simulations.lab.workshop.real_course import real_course
@@ -66,19 +51,18 @@ from simulations.lab.workshop.venue import Venue, open_venue
 from simulations.lab.year import runner as year_runner
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
     from simulations.bench.upgrade_mirrors import Upgrade
+    from simulations.lab.checks import Check
     from simulations.lab.machines import Project
     from simulations.lab.netns import Lab
-    from simulations.lab.office import Office
 
 T = TypeVar("T")
 
 CASES: Final = ("alone", "beside", "direct", "shared", "mesh")
 MESH_CASES: Final = ("beside", "mesh")
 SWARMS: Final = ("own", "public")
-PACKAGE: Final = "github.com/caddyserver/caddy/v2/cmd/caddy"  # The package that the offline peer builds.
 
 
 def main(arguments: list[str]) -> int:
@@ -170,7 +154,13 @@ def _replication_cost(options: argparse.Namespace, base: Path) -> int:
                     checks += replication_cost.measure_idle(machines[:2], project)
                 else:
                     checks += replication_cost.build_during_copying(machines[0], machines[1], project, options.rounds)
-    print(_aligned(team_setup.table(checks)))
+    return _report_checks(options, checks)
+
+
+def _report_checks(options: argparse.Namespace, checks: Sequence[Check]) -> int:
+    """Print and save the results, and return the exit status."""
+    rows = [("ok" if check.passed else "FAILED", check.name, check.target, check.result) for check in checks]
+    print(_aligned([("", "check", "target", "result"), *rows]))
     _write(options, [asdict(check) for check in checks])
     return 0 if all(check.passed for check in checks) else 1
 
@@ -181,25 +171,6 @@ def _report_failures(storms: Sequence[StormResult]) -> int:
     for failure in failures:
         print(f"FAILED: {failure}")
     return 1 if failures else 0
-
-
-def _offline_peer(options: argparse.Namespace, base: Path) -> int:
-    options.project, options.machines = "caddy", 4
-    with _open(options, base) as (lab, project, environ):
-        machines = _machines(lab, base / "neighbour", environ)
-        result = build_from_offline_peer(lab, machines, project, environ, PACKAGE)
-    print(
-        f"go filled its module cache in {result.filled:.0f} s; the node had verified it {result.proven:.0f} s later"
-    )
-    print(f"offline, the empty machine found its peer {result.met:.1f} s after its node started")
-    print(result.failure or f"built {PACKAGE} in {result.built:.0f} s, without a go.sum and with GOSUMDB on")
-    print("served from:", ", ".join(f"{name} {row['files']}" for name, row in result.traffic.items() if row["files"]))
-    for loss in result.losses:
-        ended = f"`p2pmods run` exited {loss.seconds:.1f} s later with status {loss.status}"
-        print(f"peer {loss.way} after {loss.files} files: {ended}")
-        print(f"  {loss.line}")
-    _write(options, asdict(result))
-    return 1 if result.failure or not all(loss.status for loss in result.losses) else 0
 
 
 def _faults(options: argparse.Namespace, base: Path) -> int:
@@ -219,54 +190,6 @@ def _faults(options: argparse.Namespace, base: Path) -> int:
     print(format_verdicts(verdicts))
     _write(options, [asdict(verdict) for verdict in verdicts])
     return 0 if all(verdict.outcome is not None for verdict in verdicts) else 1
-
-
-def _origin_failures(options: argparse.Namespace, base: Path) -> int:
-    with open_lab(2, uplink_mbit=options.uplink) as lab:
-        rows = build_after_each(lab, base, _go(), base_environ(_go()))
-    print(_aligned(origin_failures.table(rows)))
-    for row in rows:
-        print(f"  {row.breakage}, without p2pmods: {row.directly[-160:]}")
-        if row.after.complaint:
-            print(f"  {row.breakage}: {row.after.complaint}")
-    _write(options, [asdict(row) for row in rows])
-    return 1 if any(row.after.complaint for row in rows) else 0
-
-
-def _canary(options: argparse.Namespace, base: Path) -> int:
-    chosen = _chosen(
-        options.only, {"alone": (privacy_canary, search_for_canaries), "team": (team_privacy, search_outside_team)}
-    )
-    problems, written = [], []
-    for scenario, search in chosen:
-        with open_lab(scenario.MACHINES, uplink_mbit=options.uplink) as lab:
-            rows = search(lab, base / scenario.__name__.rpartition(".")[2], _go(), base_environ(_go()))
-        print(_aligned(privacy_canary.table(rows)))
-        written += [asdict(row) for row in rows]
-        problems.append(scenario.problem(rows))
-        print(problems[-1] or scenario.ALL_IS_WELL, flush=True)
-    _write(options, written)
-    return 1 if any(problems) else 0
-
-
-def _team_setup(options: argparse.Namespace, base: Path) -> int:
-    return _in_office(options, base, team_setup.MIXED_CASES if options.older else team_setup.CASES)
-
-
-def _team_administration(options: argparse.Namespace, base: Path) -> int:
-    return _in_office(options, base, team_administration.MIXED_CASES if options.older else team_administration.CASES)
-
-
-def _large_team(options: argparse.Namespace, base: Path) -> int:
-    with open_lab(options.machines, uplink_mbit=options.uplink) as lab:
-        checks = large_team.publish_and_download(lab, base, _go(), options.older)
-    print(_aligned(team_setup.table(checks)))
-    _write(options, [asdict(check) for check in checks])
-    return 0 if all(check.passed for check in checks) else 1
-
-
-def _outage(options: argparse.Namespace, base: Path) -> int:
-    return _in_office(options, base, outage_drill.CASES)
 
 
 def _day(options: argparse.Namespace, base: Path) -> int:
@@ -315,50 +238,12 @@ def _workshop(options: argparse.Namespace, base: Path) -> int:
 def _crowd(options: argparse.Namespace, base: Path) -> int:
     with _venue(options, base, options.students, workshop_crowd.UPLINK_MBIT) as venue:
         checks = workshop_crowd.measure(venue)
-    print(_aligned(team_setup.table(checks)))
-    _write(options, [asdict(check) for check in checks])
-    return 0 if all(check.passed for check in checks) else 1
+    return _report_checks(options, checks)
 
 
 def _venue(options: argparse.Namespace, base: Path, seats: int, uplink_mbit: float) -> AbstractContextManager[Venue]:
     course = real_course(options.cache, options.upstream) if options.real else synthetic_course(base, _go())
     return open_venue(base, course, _go(), seats=seats, uplink_mbit=uplink_mbit, checkout=options.checkout)
-
-
-def _in_office(options: argparse.Namespace, base: Path, cases: Mapping[str, Callable[[Office], None]]) -> int:
-    options.project = "caddy"
-    project, checks = _project(options, base), []
-    for name, case in _chosen(options.only, {name: (name, case) for name, case in cases.items()}):
-        with (
-            open_lab(OFFICE_MACHINES, uplink_mbit=options.uplink) as lab,
-            open_office(lab, base / name, project, _go(), options.older) as office,
-        ):
-            case(office)
-        print(f"{name}\n{_aligned(team_setup.table(office.checks))}\n", flush=True)
-        checks += office.checks
-    _write(options, [asdict(check) for check in checks])
-    return 0 if all(check.passed for check in checks) else 1
-
-
-def _server(options: argparse.Namespace, base: Path) -> int:
-    checks = []
-    with open_workspace(FULL) as workspace:
-        mirror = caddy_mirror(workspace, options.upstream, options.cache)
-        for name, case in _chosen(options.only, {name: (name, case) for name, case in server.CASES.items()}):
-            with server.open_site(workspace, mirror, base / name) as site:
-                case(site)
-            print(f"{name}\n{_aligned(team_setup.table(site.checks))}\n", flush=True)
-            checks += site.checks
-    _write(options, [asdict(check) for check in checks])
-    return 0 if all(check.passed for check in checks) else 1
-
-
-def _suspend_resume(options: argparse.Namespace, base: Path) -> int:
-    with open_lab(2, uplink_mbit=options.uplink) as lab:
-        rows = suspend_resume.measure_recoveries(lab, base, _go(), base_environ(_go()))
-    print(_aligned(suspend_resume.table(rows)))
-    _write(options, [asdict(row) for row in rows])
-    return 1 if any(row.seconds > suspend_resume.RECOVERY_TARGET for row in rows) else 0
 
 
 def _idle(options: argparse.Namespace, base: Path) -> int:
@@ -376,9 +261,7 @@ def _idle(options: argparse.Namespace, base: Path) -> int:
 def _soak(options: argparse.Namespace, base: Path) -> int:
     with open_lab(len(soak.MEMBERS), uplink_mbit=math.inf) as lab:
         checks = soak.run(lab, base, _go(), options.checkout, options.commands, options.minutes)
-    print(_aligned(team_setup.table(checks)))
-    _write(options, [asdict(check) for check in checks])
-    return 0 if all(check.passed for check in checks) else 1
+    return _report_checks(options, checks)
 
 
 def _build_cache(options: argparse.Namespace, base: Path) -> int:
@@ -410,21 +293,12 @@ _SCENARIOS: Final = {
     "room": _flash_crowd,
     "overhead": _lan_overhead,
     "upgrade": _upgrade,
-    "neighbour": _offline_peer,
     "faults": _faults,
-    "breakages": _origin_failures,
-    "canary": _canary,
-    "team": _team_setup,
-    "admin": _team_administration,
-    "outage": _outage,
     "day": _day,
     "year": _year,
     "workshop": _workshop,
     "crowd": _crowd,
-    "large": _large_team,
     "replication": _replication_cost,
-    "server": _server,
-    "sleeper": _suspend_resume,
     "quiet": _idle,
     "soak": _soak,
 }

@@ -16,13 +16,9 @@ from base64 import b64encode
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from threading import Thread
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from p2pmods.go.gomod.module import ModuleVersion
 from simulations.virtual.git_repos import GitHost
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 PORT: Final = 443
 INSECURE_PORT: Final = 80
@@ -124,11 +120,11 @@ def serve(
     host.serve_forever()
 
 
-def create_repositories(repositories: Path, host: str, more: Sequence[ModuleVersion] = ()) -> None:
+def create_repositories(repositories: Path, host: str) -> None:
     """Create the code host's repositories.
 
     They are a library, a module in its subdirectory, a module that requires both, one without tags, one that needs a
-    login, one served only over HTTP, and those in `more`.
+    login, and one served only over HTTP.
     """
     code = GitHost(repositories)
     widget, gadget, plain = (f"{host}/acme/{name}" for name in ("widget", "gadget", "Plain"))
@@ -153,9 +149,9 @@ def create_repositories(repositories: Path, host: str, more: Sequence[ModuleVers
         },
         "v0.2.0",
     )
-    for library in (*more, *(ModuleVersion(f"{host}/{name}/library", "v1.0.0") for name in ("closed", "insecure"))):
-        files = {"go.mod": _go_mod(library.path), "library.go": "package library\n"}
-        code.commit(library.path, files, library.version)
+    for library in (f"{host}/closed/library", f"{host}/insecure/library"):
+        files = {"go.mod": _go_mod(library), "library.go": "package library\n"}
+        code.commit(library, files, "v1.0.0")
 
 
 def _go_mod(module: str, *requirements: str) -> str:

@@ -1,54 +1,22 @@
-"""Search captured traffic for a module's name in every encoding in which it could appear."""
+"""Search captured traffic for a module's name, which may be encoded."""
 
 from __future__ import annotations
 
 import base64
 import mmap
 from typing import TYPE_CHECKING, Final
-from urllib.parse import quote
-
-from p2pmods.go.gomod.module import escape_path
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
     from pathlib import Path
 
-    from p2pmods.go.gomod.module import ModuleVersion
-    from p2pmods.protocol.identity.swarm import Swarm
 
 _PHASES: Final = 3  # In base64, a text can start at any of the three positions in a group of bytes.
 
 
-def needles(module: ModuleVersion, swarms: Iterable[Swarm], digests: Iterable[bytes] = ()) -> dict[str, list[bytes]]:
-    """Return the byte strings to search for, by encoding.
-
-    The name that is searched for is the last element of the module path. `digests` are the hashes of the module's
-    files.
-    """
-    token = module.path.rpartition("/")[2]
-    escaped = escape_path(module.path).rpartition("/")[2]
-    found = {
-        "raw": [token.encode()],
-        "escaped": [escaped.encode()],
-        "url": [quote(f"/{token}@", safe="").encode(), quote(f"/{escaped}", safe="").encode()],
-        "base64": [text for form in (token, escaped) for text in _base64(form.encode())],
-        "hex": [token.encode().hex().encode(), token.encode().hex().upper().encode()],
-    }
-    names = (str(module), f"{module}/go.mod", module.path, f"{module.path}@latest")
-    for swarm in swarms:
-        keys = _hashes(swarm.directory_key(name) for name in names)
-        found.setdefault(f"hashed in {swarm.name}", []).extend(keys)  # A swarm may have had several secrets.
-    found["files' hashes"] = _hashes(digests)
-    return found
-
-
 def text_needles(text: str) -> list[bytes]:
     """Return the byte strings to search for to find `text` in plain text, hex or base64."""
-    return _hashes([text.encode()])
-
-
-def _hashes(hashes: Iterable[bytes]) -> list[bytes]:
-    return [form for digest in hashes for form in (digest, digest.hex().encode(), *_base64(digest))]
+    data = text.encode()
+    return [data, data.hex().encode(), *_base64(data)]
 
 
 def _base64(data: bytes) -> list[bytes]:

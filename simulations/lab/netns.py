@@ -29,8 +29,6 @@ _ROUTER_OUTSIDE: Final = "192.31.196.10"
 INTERNAL_UPSTREAM: Final = "10.78.0.9"
 _ROUTER_TO_INSIDE: Final = "10.78.0.10"
 _ROUTER_INSIDE: Final = "10.77.0.1"
-_ROUTER_OTHER_SUBNET: Final = "10.79.0.1"
-_OTHER_SUBNET_HOST: Final = "10.79.0.11"
 _CLONE_NEWNET: Final = 0x40000000
 COMMAND_TIMEOUT: Final = 20.0  # Seconds for one `ip` or `tc` command.
 
@@ -161,16 +159,6 @@ class Lab:
                 "bridge", "link", "set", "dev", f"port{number}", "isolated", "on" if is_enabled else "off"
             )
 
-    def move_to_other_subnet(self, host: Host) -> Host:
-        """Move one host to a routed subnet that the LAN's multicast does not reach, and return it as it is there."""
-        port = f"port{self.hosts.index(host) + 1}"
-        self.router.run("ip", "link", "set", port, "nomaster")
-        _configure(self.router.namespace, port, f"{_ROUTER_OTHER_SUBNET}/24")
-        host.run("ip", "-4", "addr", "flush", "dev", "eth0")
-        _configure(host.namespace, "eth0", f"{_OTHER_SUBNET_HOST}/24")
-        host.run("ip", "route", "replace", "default", "via", _ROUTER_OTHER_SUBNET)
-        return Host(host.namespace, _OTHER_SUBNET_HOST)
-
     def isolate(self, host: Host) -> None:
         """Unplug one machine."""
         _run(*host.command("ip", "link", "set", "eth0", "down"))
@@ -181,16 +169,6 @@ def _limit_rate(namespace: str, device: str, mbit: float) -> None:
     if mbit != math.inf:
         rate = ["rate", f"{mbit}mbit", "burst", "32kb", "latency", "100ms"]
         _run("tc", "-n", namespace, "qdisc", "replace", "dev", device, "root", "tbf", *rate)
-
-
-@contextmanager
-def limited_loopback(mbit: float) -> Iterator[None]:
-    """Within `in_namespace`, limit the total rate of the loopback interface for the duration of the block."""
-    _run("tc", "qdisc", "add", "dev", "lo", "root", "tbf", "rate", f"{mbit}mbit", "burst", "1mb", "latency", "100ms")
-    try:
-        yield
-    finally:
-        _run("tc", "qdisc", "del", "dev", "lo", "root")
 
 
 def unavailable_reason() -> str | None:

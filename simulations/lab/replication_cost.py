@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Final
 from simulations.bench.git_project import clone, commit_release, git
 from simulations.bench.upgrades import FETCH_DELAY
 from simulations.bench.workspace import python
+from simulations.lab.checks import Check
 from simulations.lab.flash_crowd import LOCAL_URL, common_flags
 from simulations.lab.idle import CPU_TARGET, SETTLE_DELAY, WORK_TIMEOUT, have_no_work, process_counters
 from simulations.lab.machines import SECRET, control, download_all, running_upstream, wait_until
-from simulations.lab.office import Check
 from simulations.lab.upgrade import MAX_RATIO, install_old_release, new_release
 
 if TYPE_CHECKING:

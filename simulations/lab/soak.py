@@ -22,13 +22,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from simulations.bench.children import BenchFailed
 from simulations.bench.workspace import python
+from simulations.lab.checks import Check
 from simulations.lab.day.catalog import GO_LINE, go_source, synthetic_catalog
 from simulations.lab.day.site import copy_checkout, copy_go
 from simulations.lab.external_services import code_host_names
 from simulations.lab.machines import base_environ, running_upstream
-from simulations.lab.office import Check
-from simulations.lab.team_setup import find_invite
-from simulations.lab.workstation import TEAM, Workstation
+from simulations.lab.workstation import TEAM, Workstation, find_invite
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import json
-import os
+import re
 import shlex
-import shutil
-import signal
 import subprocess
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.config.state.joined_swarms import read_joined_swarms
 from simulations.bench.children import BenchFailed
 from simulations.bench.workspace import ROOT, python
 from simulations.lab.machines import UPSTREAM_URL, Machine, control
@@ -24,6 +20,8 @@ if TYPE_CHECKING:
 TEAM: Final = "office"
 COMMAND_TIMEOUT: Final = 600.0  # Seconds. The first build compiles part of the standard library.
 _EXCLUDED_PREFIXES: Final = ("GO", "XDG_", "DBUS_")  # The real user's Go settings, directories and service manager.
+_INVITE: Final = re.compile(r"\b[a-z]+:[a-z2-7]{40,}")
+_RECOVERY_CODE: Final = re.compile(r"\b(?:[A-Z2-7]{4}-){7}[A-Z2-7]{4}\b")
 
 
 class Workstation(Machine):
@@ -71,15 +69,14 @@ class Workstation(Machine):
         self,
         *arguments: str,
         check: bool = True,
-        program: Path | None = None,
         environ: Mapping[str, str] | None = None,
     ) -> str:
-        """Run p2pmods with the additional variables `environ`, in a copy of `program` if given. Return its output.
+        """Run p2pmods with the additional variables `environ`, and return its output.
 
         If `check` is true, raises BenchFailed if the command fails.
         """
         command = self.command(*python("-m", "p2pmods", *arguments))
-        done = self._run(command, self.directory if program is None else self._copy(program), environ)
+        done = self._run(command, self.directory, environ)
         status = f"[exit status {done.returncode}]\n" if done.returncode else ""
         with self.transcript.open("a") as file:
             file.write(f"{self.name}$ {shlex.join(['p2pmods', *arguments])}\n{done.stdout}{status}\n")
@@ -104,15 +101,6 @@ class Workstation(Machine):
             raise BenchFailed(f"{self.name}: {line}: {done.stdout.strip()[-600:]}")
         return done
 
-    def build(self, program: Path) -> subprocess.CompletedProcess[str]:
-        """Run `go build -v` in this machine's copy of `program`."""
-        return self._run(self.go("build", "-v", "-o", os.devnull, "."), self._copy(program))
-
-    def count_packages(self, program: Path) -> int:
-        """Return the number of packages that `go build` compiles for `program` when the build cache is empty."""
-        listed = self._run(self.go("list", "-deps", "."), self._copy(program)).stdout.split()
-        return sum(package != "unsafe" for package in listed)
-
     def status(self) -> Any:
         """Return the running node's status."""
         return control(self, "status")
@@ -121,20 +109,6 @@ class Workstation(Machine):
         """Return the IDs of the teammates that the running node is connected to."""
         teams = [swarm for swarm in control(self, "swarms")["swarms"] if swarm["name"] == TEAM]
         return {node["node_id"] for team in teams for node in team["nodes"]}
-
-    def secret(self) -> bytes | None:
-        """Return the team's secret as this machine has saved it, or None if it is not in the team."""
-        team = read_joined_swarms(self.data).get(TEAM)
-        return None if team is None else team.secret
-
-    def kill_node(self) -> None:
-        os.kill(json.loads((self.data / "node.json").read_text())["pid"], signal.SIGKILL)
-
-    def _copy(self, program: Path) -> Path:
-        copy = self.directory / "src" / program.name
-        if not copy.exists():
-            shutil.copytree(program, copy)
-        return copy
 
     def _run(
         self, command: list[str], directory: Path, environ: Mapping[str, str] | None = None
@@ -153,3 +127,14 @@ class Workstation(Machine):
             )
         except subprocess.TimeoutExpired as error:
             raise BenchFailed(f"{self.name}: a command did not finish within {COMMAND_TIMEOUT:.0f} s") from error
+
+
+def find_invite(output: str) -> str:
+    found = _INVITE.search(output)
+    if found is None:
+        raise BenchFailed(f"no invite in the output: {output[-600:]}")
+    return found[0]
+
+
+def find_recovery_code(output: str) -> str:
+    return str(_RECOVERY_CODE.findall(output)[0])

@@ -21,8 +21,7 @@ from simulations.bench.everyday.site import open_site
 from simulations.bench.request_log import read_events
 from simulations.bench.workspace import ROOT
 from simulations.lab.machines import wait_until
-from simulations.lab.team_setup import find_invite
-from simulations.lab.workstation import TEAM
+from simulations.lab.workstation import TEAM, find_invite
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

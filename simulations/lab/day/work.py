@@ -17,8 +17,7 @@ from simulations.lab.day.site import Place
 from simulations.lab.day.trouble import NO_TROUBLE, Kind, Trouble
 from simulations.lab.day.twin import Comparison, Detour, Job, Promise, compare, restore_module_files
 from simulations.lab.day.twin_rules import needed_detour
-from simulations.lab.team_setup import find_invite
-from simulations.lab.workstation import TEAM
+from simulations.lab.workstation import TEAM, find_invite
 from simulations.virtual.git_repos import GitHost, git
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed
 from simulations.bench.process_usage import read_usage
-from simulations.lab.office import Check
+from simulations.lab.checks import Check
 from simulations.lab.workshop.instructor import sharing
 from simulations.lab.workshop.terminal import open_terminal
 

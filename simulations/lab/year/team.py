@@ -11,9 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed
 from simulations.lab.day.laptop import P2PMODS, under_run
-from simulations.lab.team_administration import find_recovery_code
-from simulations.lab.team_setup import find_invite
-from simulations.lab.workstation import TEAM
+from simulations.lab.workstation import TEAM, find_invite, find_recovery_code
 from simulations.lab.year import disks
 from simulations.lab.year.clocks import SHORT_TICK
 from simulations.lab.year.history import NEWCOMER, Kind
