@@ -22,11 +22,12 @@ GENERATED = re.compile(r"^(<!-- generated: (\w+) -->\n).*?^(?=<!-- end -->$)", r
 
 # The command to prefer to each one that overlaps with it. A subcommand that is not listed takes its group's entry.
 PREFERRED = {
-    "up": "`start`, except in a container or a unit file",
-    "restart": "`config set`, or `stop` and `start`",
+    "start": "`on`",
+    "up": "`on`, except on a server",
+    "restart": "`config set`, or `stop` and `on`",
     "setup": "`on`, `off`",
     "service": "`on`",
-    "service start": "`start`",
+    "service start": "`on`, except in `~/.profile`",
     "service remove": "`off`",
     "service status": "`status`",
     "swarm": "`team`",

@@ -124,12 +124,12 @@ COMMANDS: Final = (
 SECTIONS: Final = {
     "Get started": ("on", "team", "join", "share", "status", "open", "doctor"),
     "Build": ("projects", "run", "get", "check", "why", "publish"),
-    "Manage": ("start", "stop", "off", "config", "clean", "uninstall", "help"),
+    "Manage": ("stop", "off", "config", "clean", "uninstall", "help"),
 }
 MORE_SECTIONS: Final = {
     "Share": ("build-cache", "export", "import", "token", "pause", "resume"),
     "Inspect and repair": ("alarms", "logs", "peers", "offered", "verify", "rm", "hash", "demo", "version"),
-    "Low-level": ("init", "up", "restart", "service", "setup", "swarm"),
+    "Low-level": ("init", "start", "up", "restart", "service", "setup", "swarm"),
 }
 # These commands start or stop the node, or report its version themselves.
 _WITHOUT_VERSION_WARNING: Final = (

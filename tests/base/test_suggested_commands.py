@@ -41,7 +41,7 @@ PROSE = (
     "or a target of `p2pmods get`",  # the help of a flag
     "trees that `p2pmods alarms show` lists",  # likewise
     "a node started with `p2pmods up`",
-    "for the service with `p2pmods team setup`",  # Each user has only one service.
+    "for the service with `p2pmods on`",  # Each user has only one service.
     "failed to start\nhint: run `p2pmods logs`",  # likewise
     "after each login, run `p2pmods start`",  # likewise
     ", then run `p2pmods team setup`",  # likewise

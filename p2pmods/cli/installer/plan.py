@@ -10,7 +10,7 @@ from p2pmods.cli.client.settings_and_store import load_settings
 from p2pmods.cli.installer.go import editor
 from p2pmods.cli.installer.go.goproxy import redacted_command
 from p2pmods.cli.installer.machine import Machine
-from p2pmods.cli.installer.service_plan import START_STEP, ServicePlan, plan_saved_service
+from p2pmods.cli.installer.service_plan import START_STEP, ServicePlan, plan_saved_service, plan_service
 from p2pmods.cli.installer.wanted import Goal, derive
 from p2pmods.config.state.setup_record import FILE_NAME
 
@@ -48,9 +48,12 @@ def plan_go(machine: Machine, goal: Goal) -> editor.Change:
     return editor.plan(machine.go, derive(machine, goal))
 
 
-def plan_on(data: Path) -> Difference:
-    """Return what keeps the machine from being as it was set up. Raises UserError."""
-    service = plan_saved_service(data)
+def plan_on(data: Path, *, saves_variables: bool = False) -> Difference:
+    """Return what keeps the machine from being as it was set up. Raises UserError.
+
+    With `saves_variables`, this shell's variables replace those that were saved for the service.
+    """
+    service = plan_service({"data": str(data)}) if saves_variables else plan_saved_service(data)
     machine = Machine(service.config)
     is_set_up = machine.off.setup or machine.off.found != machine.off.left or (data / FILE_NAME).exists()
     return Difference(machine, Goal.ON, plan_go(machine, Goal.ON) if is_set_up else None, service)

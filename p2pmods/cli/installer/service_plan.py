@@ -78,6 +78,19 @@ def plan_service(flags: Mapping[str, object], *, may_be_job: bool = True) -> Ser
     return _compare(replace(settings, is_background=not service_manager().is_available()), config)
 
 
+def changed_variables(data: Path) -> list[str]:
+    """Return the variables that `plan_service` would add to the service of `data`, change or drop. Raises UserError.
+
+    PATH is left out, because it differs between most shells.
+    """
+    saved = settings_for(data)
+    if saved is None:
+        return []
+    current, _ = _shell_settings({"data": str(data)}, data, saved, may_be_job=True)
+    differences = saved.environ.items() ^ current.environ.items()
+    return sorted({name for name, _ in differences} - {"PATH"})
+
+
 def plan_new_service(flags: Mapping[str, object]) -> ServicePlan:
     """Plan to replace any service with one that has only `flags` and this shell's variables. Raises UserError."""
     settings, config = _shell_settings(flags, data_directory_from_flags(flags))

@@ -48,7 +48,7 @@ def last_copy_warnings(data: Path, team: str | None = None, *, published: Sequen
         yield from _export_hints(data, report["go_sum"])
     if count := report["unconfirmed"]:
         yield f"warning: cannot check whether teammates still have {plural(count, 'private or vanished version')}"
-        yield f"hint: run this again while the node is running (`{suggest('start')}`), with replication on"
+        yield f"hint: run this again while the node is running (`{suggest('on')}`), with replication on"
 
 
 def _warning(versions: Sequence[str]) -> str:

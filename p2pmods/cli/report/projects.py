@@ -104,7 +104,7 @@ def not_restored_note() -> str:
 
 def start_advice() -> str:
     """Return the hint for modules that only a stopped node has."""
-    return f"`go` gets these modules only from a running node; start it with `{suggest('start')}`"
+    return f"`go` gets these modules only from a running node; start it with `{suggest('on')}`"
 
 
 def _readiness(project: ProjectReport) -> str:

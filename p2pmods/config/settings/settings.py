@@ -134,7 +134,7 @@ class Config:
         default=f"{values.DEFAULT_HOST}:{values.DEFAULT_PORT}",
         option=Flag("--listen", "HOST:PORT", "Serve the module proxy on this address.", "127.0.0.1:3070"),
         unset="`127.0.0.1:3070`. If that port is in use, or the machine has [other "
-        "users](../node.md#several-users-on-one-machine), the node picks a free port and saves it in "
+        "users](service.md#several-users-on-one-machine), the node picks a free port and saves it in "
         "`DATA/listen.port`. A temporary node that `run` or `get` starts uses any free port",
         meaning="The node serves the module proxy and the dashboard on this `HOST:PORT`. Port 0 picks a free port. "
         "An address other than loopback requires `allow_remote`, and clients then need a token unless "
@@ -212,7 +212,7 @@ class Config:
         unset="`false`",
         meaning="If true, the node may use your SSH agent, Git credential helpers, netrc file and GOAUTH when it "
         "downloads from version control, and passes its environment variables on to Git. See "
-        "[private modules](../teams.md#credentials).",
+        "[private modules](#private-paths).",
     )
     save_env: tuple[str, ...] = setting(
         values.parse_variable_names,
@@ -223,7 +223,7 @@ class Config:
         ),
         may_be_empty=True,
         unset="none",
-        meaning="`p2pmods team create`, `join` and `team setup` also [save these environment variables]"
+        meaning="`p2pmods on`, `team create` and `join` also [save these environment variables]"
         "(../node.md#environment-variables) for the service.",
     )
     module_cache: Path | None = setting(  # None means off or unknown.
@@ -425,7 +425,8 @@ class Config:
         default=True,
         unset="`true`",
         meaning="If true, the node builds a zip from a cached version of the same module where that is faster, and "
-        "[downloads only the files that changed](../node.md#delta-downloads). If false, it downloads whole zips.",
+        "[downloads only the files that changed](../internals/downloads.md#delta-downloads). "
+        "The upstream must support range requests.",
     )
     seed: bool = setting(
         values.parse_bool,

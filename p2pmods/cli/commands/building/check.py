@@ -486,7 +486,7 @@ def format_verdict(verdict: BuildVerdict, directory: Path, peer_names: Mapping[s
     if verdict.holders is None:
         notes += [
             "Peers were not checked, because the node is not running.",
-            f"hint: start it with `{suggest('start')}`",
+            f"hint: start it with `{suggest('on')}`",
         ]
     return [*lines, *notes, _prefetch_hint(directory)]
 

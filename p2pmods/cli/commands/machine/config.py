@@ -135,7 +135,7 @@ def _service_config(service: ServiceSettings, flags: Mapping[str, object]) -> Co
     if ignored:
         warn(
             f"the service's node does not use this shell's {', '.join(ignored)}\n"
-            "hint: save your current variables for the service with `p2pmods team setup`"
+            "hint: save your current variables for the service with `p2pmods on`"
         )
     return config
 

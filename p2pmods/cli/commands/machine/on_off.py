@@ -6,7 +6,7 @@ import os
 import sys
 from typing import TYPE_CHECKING
 
-from p2pmods.base.errors import UserError
+from p2pmods.base.errors import UserError, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.client.version_check import other_running_version
@@ -21,9 +21,10 @@ from p2pmods.cli.installer.go.goproxy import overriding_variable, redacted_value
 from p2pmods.cli.installer.plan import Difference, is_in_go_settings, observe, plan_go, plan_on
 from p2pmods.cli.installer.service.settings import settings_for
 from p2pmods.cli.installer.service.systemd_unit_lookup import unit_of
+from p2pmods.cli.installer.service_plan import changed_variables
 from p2pmods.cli.installer.wanted import Goal, derive
 from p2pmods.cli.options import data_option, yes_option
-from p2pmods.cli.terminal.output import echo, print_messages, print_rows, warn
+from p2pmods.cli.terminal.output import confirm, echo, print_messages, print_rows, warn
 from p2pmods.config.state.off_record import is_off
 from p2pmods.config.state.setup_record import read_setup_record
 from p2pmods.node.control.verdict import go_report
@@ -79,8 +80,9 @@ def on(data: Path | None, *, skip_confirmation: bool) -> None:
     """On a new machine, offers to set up a node that keeps your projects buildable offline. It is closed to the LAN
     until you run `p2pmods team create` or `p2pmods join`.
 
-    Otherwise, undoes `p2pmods off` and repairs a setup that has changed. A GOPROXY that you have saved since then
-    becomes the node's upstream.
+    Otherwise, starts the node, undoes `p2pmods off` and repairs a setup that has changed. This machine stays in its
+    teams. A GOPROXY that you have saved since then becomes the node's upstream. On a terminal and without --yes, also
+    offers to save changed variables, such as HTTPS_PROXY, for the node.
 
     Examples:
       p2pmods on
@@ -88,7 +90,9 @@ def on(data: Path | None, *, skip_confirmation: bool) -> None:
     """
     directory = data_directory(data)
     if not _can_set_up_alone(directory):
-        _turn_on(directory, setup_advice(directory, "make `go` use the node"))
+        may_ask = sys.stdin.isatty() and not skip_confirmation
+        saves_variables = may_ask and _ask_about_variables(directory)
+        _turn_on(directory, setup_advice(directory, "make `go` use the node"), saves_variables=saves_variables)
     elif skip_confirmation or sys.stdin.isatty():
         set_up_machine(Request({"data": str(directory)}, is_alone=True), skip_confirmation=skip_confirmation)
     else:
@@ -106,12 +110,21 @@ def _can_set_up_alone(data: Path) -> bool:
     return other_running_version(data) is None  # After an upgrade, `on` restarts the node without a question.
 
 
-def _turn_on(directory: Path, advice: str) -> None:
+def _ask_about_variables(data: Path) -> bool:
+    """Return whether the user wants the service to take this shell's variables, which may be for one project only."""
+    names = changed_variables(data)
+    if not names:
+        return False
+    echo(f"These variables differ between this shell and the node: {printable(', '.join(names), 2000)}")
+    return confirm("Make the node use this shell's values?")
+
+
+def _turn_on(directory: Path, advice: str, *, saves_variables: bool = False) -> None:
     """Restore the earlier setup. `advice` says what to do if there is none."""
     was_off = is_off(directory)
     if not was_off and read_setup_record(directory) is None and settings_for(directory) is None:
         raise UserError("p2pmods is not set up yet", hint=advice)
-    difference = plan_on(directory)
+    difference = plan_on(directory, saves_variables=saves_variables)
     if difference.go and difference.go.proxy_edit:
         require_effect(difference.go, difference.machine.config)
     outcome = apply(difference)

@@ -91,7 +91,7 @@ def variable_problems(config: Config, saved: Mapping[str, str]) -> list[Problem]
     problems = []
     if temporary := sorted(filter(_TEMPORARY.fullmatch, saved)):
         text = f"the service's credentials in {', '.join(temporary)} are temporary, and it cannot renew them"
-        problems.append(Problem(text, f"use permanent ones, or run `{suggest('team setup')}` again when they expire"))
+        problems.append(Problem(text, f"use permanent ones, or run `{suggest('on')}` when they expire"))
     for name in config.save_env:
         if name in STALE_VARIABLES:
             problems.append(Problem(f"did not save {name}, because it goes stale", "remove it from save_env"))

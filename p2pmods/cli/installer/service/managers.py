@@ -470,7 +470,7 @@ class Background(ServiceManager):
 def background_advice() -> str:
     """Return how a node without a service manager survives a reboot."""
     in_wsl = ", or set systemd=true under [boot] in /etc/wsl.conf and run this command again"
-    advice = f"add `{suggest('start')}` to ~/.profile or the container's entrypoint to survive a reboot"
+    advice = f"run `{suggest('on --yes')}` after each reboot, or add it to the container's entrypoint"
     return advice + in_wsl * ("WSL_DISTRO_NAME" in os.environ)
 
 

@@ -115,7 +115,7 @@ async def test_install_without_systemd_leaves_nothing_and_gives_a_hint(
         done = await sandbox.p2pmods("service", "install")
         assert (done.status, done.out) == (1, "")
         assert "systemd is not running" in done.err
-        assert "p2pmods start`" in done.err.partition("\nhint: ")[2]
+        assert "p2pmods on --yes`" in done.err.partition("\nhint: ")[2]
         assert find_node(sandbox.data) is not None, "the running node is not stopped"
         assert config_entries(sandbox.home) == []
         assert "not installed" in (await sandbox.p2pmods("service", "remove")).out

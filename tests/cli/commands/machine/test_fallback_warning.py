@@ -27,4 +27,4 @@ async def test_init_doctor_and_stop_warn_only_about_a_proxy_without_the_database
     assert [check["severity"] for check in checks if WARNING in check["text"]] == ["notice"] * is_lacking
     stopped = await ann.run("stop")
     assert (stopped.status, WARNING in " ".join(stopped.out.split())) == (0, is_lacking)
-    assert "p2pmods start`" in stopped.out
+    assert "p2pmods on`" in stopped.out

@@ -7,6 +7,7 @@ import pytest
 from p2pmods.base.system.ci import is_ci_job
 from p2pmods.cli.installer.go import editor
 from p2pmods.cli.installer.go.editor import read_env_file
+from p2pmods.cli.installer.service.settings import read_settings
 from p2pmods.cli.terminal import output
 from tests.cli.commands.machines import create_team, succeeds
 from tests.cli.runner import answer
@@ -36,6 +37,29 @@ async def test_being_alone_is_no_fault_and_a_team_continues_from_it(machine):
     invite, _ = await create_team(ann)
     assert "1 teammate online" in await bob.set_up("join", invite)
     assert read_env_file(bob.goenv)["GONOPROXY"] == "p2pmods"
+
+
+async def test_on_saves_the_variables_of_the_shell_only_with_consent(machine, monkeypatch):
+    ann = machine()
+    await ann.set_up("on", GIT_SSH="first")
+    (service_file,) = ann.home.rglob("service.json")
+
+    answer(monkeypatch, "y\n")
+    await ann.set_up("on", GIT_SSH="from-a-script")
+    assert "differ" not in await succeeds(ann, "on", GIT_SSH="first")
+    answer(monkeypatch, "\n")
+    question = await succeeds(ann, "on", GIT_SSH="declined")
+    assert "GIT_SSH" in question
+    assert "declined" not in question
+    assert read_settings(service_file).environ["GIT_SSH"] == "first"
+
+    earlier_node = ann.node()
+    answer(monkeypatch, "y\n")
+    await succeeds(ann, "on", GIT_SSH_COMMAND="second")
+    saved = read_settings(service_file).environ
+    assert saved["GIT_SSH_COMMAND"] == "second"
+    assert "GIT_SSH" not in saved
+    assert ann.node().token != earlier_node.token
 
 
 async def test_start_says_that_it_opens_the_node_and_on_closes_it_only_with_consent(machine):
