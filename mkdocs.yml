@@ -15,6 +15,7 @@ nav:
   - offline.md
   - workshops.md
   - node.md
+  - costs.md
   - policy.md
   - ci.md
   - server.md
@@ -25,6 +26,7 @@ nav:
       - reference/commands.md
       - reference/settings.md
       - reference/interfaces.md
+      - reference/service.md
       - reference/projects.md
       - reference/membership.md
       - reference/upgrading.md
