@@ -8,15 +8,20 @@ from typing import NoReturn
 def main() -> NoReturn:
     """Run the command and exit. Ctrl-C never prints a traceback, even while modules are still being imported."""
     try:
-        _run_small_parents(sys.argv[1:])
+        _run_small_processes(sys.argv[1:])
         from p2pmods.cli.main import main as run
     except KeyboardInterrupt:
         sys.exit(130)  # The same status as in `p2pmods.cli.signals`, which may not be imported yet.
     run()
 
 
-def _run_small_parents(arguments: list[str]) -> None:
-    """Become the init process or the restarter, if needed. Both stay small because nothing else is imported yet."""
+def _run_small_processes(arguments: list[str]) -> None:
+    """Become the watchdog, the init process or the restarter. They stay small because nothing is imported yet."""
+    if arguments[:-1] == ["service", "watch"] and arguments[-1].isdecimal():
+        from p2pmods.cli.installer.service.watchdog import watch
+
+        watch(int(arguments[-1]))
+        sys.exit(0)
     is_restarter = arguments[:2] == ["service", "run"] and len(arguments) > 3
     runs_node = is_restarter or arguments[:1] == ["up"]
     if runs_node and sys.platform == "linux" and 1 in (os.getpid(), os.getppid()):

@@ -64,6 +64,16 @@ def reset_child_environment() -> None:
             os.environ["LD_LIBRARY_PATH"] = before
 
 
+def helper_environment() -> dict[str, str]:
+    """Return the environment for a p2pmods process that ends with this one, and so can share its unpacked files."""
+    environ = dict(os.environ)
+    if (unpacked := getattr(sys, "_MEIPASS", None)) is not None:
+        environ.pop("PYINSTALLER_RESET_ENVIRONMENT", None)
+        if sys.platform == "linux":
+            environ["LD_LIBRARY_PATH"] = unpacked
+    return environ
+
+
 def lock_unpacked_directory() -> None:
     """Lock this process's unpacked directory until it exits, and remove those left by killed processes.
 

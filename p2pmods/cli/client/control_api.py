@@ -15,6 +15,7 @@ from urllib.parse import quote, unquote, urlencode, urlsplit
 
 from p2pmods.base.errors import UserError, describe_error, printable_problem
 from p2pmods.base.problems import NO_SUCH_SESSION
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.limits import LIMITS, CommandLimits
 from p2pmods.cli.client.older_nodes import add_codes
 from p2pmods.cli.client.typed_client import TypedClient
@@ -109,9 +110,7 @@ class RunningNode(TypedClient):
         try:
             status, response = http_request(base, method, path, headers, body, timeout)
         except OSError as error:
-            node = f"the node (process {self.pid}, {self.api})"
-            advice = "try again; if the node still does not respond, terminate its process"
-            raise UserError(f"{node} is not responding: {describe_error(error)}", hint=advice) from error
+            raise NodeNotResponding(self, f": {describe_error(error)}") from error
         if status not in (200, 201):
             raise NodeRefused(status, _error_message(response))
         try:
@@ -126,6 +125,16 @@ class NodeRefused(UserError):
     def __init__(self, status: int, reason: str) -> None:
         super().__init__(reason or f"the node returned HTTP {status}")
         self.status = status
+
+
+class NodeNotResponding(UserError):
+    """The node did not respond in time, or dropped the connection."""
+
+    def __init__(self, node: RunningNode, detail: str = "") -> None:
+        super().__init__(
+            f"the node (process {node.pid}, {node.api}) is not responding{detail}",
+            hint=f"try again; if it still does not respond, run `{suggest('restart')}`",
+        )
 
 
 def find_node(data: Path, limits: CommandLimits = LIMITS) -> RunningNode | None:
@@ -149,10 +158,7 @@ def find_node(data: Path, limits: CommandLimits = LIMITS) -> RunningNode | None:
                 return None  # The unresponsive program on that port is not this directory's node.
             return node if _accepts_token(node, limits.health_timeout) else None
     except TimeoutError as error:
-        raise UserError(
-            f"the node (process {node.pid}, {node.api}) is not responding\n"
-            f"hint: try again, or terminate process {node.pid} to stop it"
-        ) from error
+        raise NodeNotResponding(node) from error
     except _Overloaded as error:
         raise UserError(
             f"the node (process {node.pid}, {node.api}) is running, but it has too many connections to respond\n"

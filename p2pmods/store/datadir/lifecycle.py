@@ -131,7 +131,7 @@ _KNOWN_NAMES: Final = re.compile(
     r"|index\..*|audit(\.old)?\.jsonl|\.?config\.toml(\.[0-9a-f]{16}|\.lock)?|\.?identity\.key(\.[0-9a-f]{16})?"
     r"|lock\.pid|service\.(log|starts)|replicate\.hinted|\.?last-copies\.sum(\.[0-9a-f]{16})?"
     r"|\.?(build-cache|cache-history|go-private|names|node|off|private|projects|publish|seed|service|setup|swarms"
-    r"|last-needs|unchecked|used|vanished)"
+    r"|cloned|doubtful|last-needs|unchecked|used|vanished)"
     r"\.json(\.[0-9a-f]{16})?"
     r"|node\.([0-9]+|leaving)|\.?node\.copy(\.[0-9a-f]{16})?|[a-z-]+\.json\.damaged[0-9]*"
     r"|compiled\.sqlite(-journal)?|home|\.gitignore|peer\.port|\.?listen\.port(\.[0-9a-f]{16})?"
@@ -270,12 +270,17 @@ def lock(layout: Layout) -> Lock:
 
 
 def _describe_owner(layout: Layout) -> str:
+    pid = recorded_owner(layout.data)
+    return f"p2pmods process {pid}" if pid else "another p2pmods process"
+
+
+def recorded_owner(data: Path) -> int | None:
+    """Return the ID of the process that last locked `data`, if it is known. That process may have exited."""
     with suppress(OSError, ValueError):
-        return f"p2pmods process {int((layout.data / _PID_FILE).read_bytes()[:20])}"
+        return int((data / _PID_FILE).read_bytes()[:20])
     with suppress(UserError):
-        if pid := read_node_json(layout.data, lambda fields: int(fields["pid"])):
-            return f"p2pmods process {pid}"
-    return "another p2pmods process"
+        return read_node_json(data, lambda fields: int(fields["pid"]))
+    return None
 
 
 def reason_not_to_delete(data: Path) -> str | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import shutil
 import sqlite3
 import stat
@@ -11,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 from contextlib import closing, suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
@@ -28,7 +30,6 @@ from tests.store.samples import WIDGET, content_of, key, put, put_all, verified
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from pathlib import Path
 
     from p2pmods.store.store import Store
 
@@ -347,3 +348,11 @@ def test_temp_file_spills_to_memory_when_all_disks_are_full(store: Store, monkey
         temp.write(b"and half")
         assert temp.pread(0, 99) == b"half and half"
         assert "full" in str(temp.spill_error)
+
+
+def test_a_directory_with_every_state_file_in_the_source_can_be_deleted(tmp_path: Path) -> None:
+    for source in Path(lifecycle.__file__).parents[2].rglob("*.py"):
+        for name in re.findall(r'FILE_NAME: Final = "([a-z.-]+)"', source.read_text("utf-8")):
+            (tmp_path / name).touch()
+    assert (tmp_path / "projects.json").exists()
+    assert lifecycle.reason_not_to_delete(tmp_path) is None

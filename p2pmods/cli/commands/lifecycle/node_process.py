@@ -17,6 +17,7 @@ from p2pmods.base.httpd.inherited import launchd_listeners, listeners_from, refu
 from p2pmods.base.system.memory import use_one_heap
 from p2pmods.cli.fast_imports import fast_imports
 from p2pmods.cli.installer.service.activation import START_FAILED_MESSAGE, can_be_held
+from p2pmods.cli.installer.service.heartbeat import Heartbeat, has_supervisor, log_stacks_when_killed
 from p2pmods.cli.installer.service.log_file import ERROR_PREFIX
 from p2pmods.cli.installer.service.restarter import SOCKET_VARIABLE, log_delay, report_ready
 from p2pmods.cli.installer.service.settings import enter_service, start_record
@@ -52,15 +53,14 @@ def run_node_process(flags: Mapping[str, object], *, with_parent: bool, service_
     use_one_heap()
     is_service = service_file is not None
     from_restarter = os.environ.pop(SOCKET_VARIABLE, None)
-    if from_restarter is not None:
-        inherited = listeners_from([int(from_restarter)] if from_restarter else [])
-    else:
-        inherited = launchd_listeners() if is_service and sys.platform == "darwin" else systemd_listeners()
+    inherited = _inherited_listeners(from_restarter, is_service=is_service)
     record = start_record(service_file) if service_file is not None and from_restarter is None else None
-    with ExitStack() as until_ready:
+    heartbeat = Heartbeat()
+    with ExitStack() as until_exit, ExitStack() as until_ready:
 
         def on_ready(listen: Address) -> None:
             until_ready.close()
+            heartbeat.set_ready()
             if from_restarter is not None:
                 report_ready(f"{listen.host} {listen.port}" if can_be_held(listen) else "")
 
@@ -71,10 +71,20 @@ def run_node_process(flags: Mapping[str, object], *, with_parent: bool, service_
                 _back_off(record.begin(time.time()), inherited)
             if service_file is not None:
                 flags = enter_service(service_file)
+            log_stacks_when_killed()
+            if is_service or (has_supervisor() and not with_parent):
+                until_exit.enter_context(heartbeat)
             with fast_imports():
                 from p2pmods.cli.commands.lifecycle.up import up
 
-            status = up(flags, with_parent=with_parent, is_service=is_service, inherited=inherited, on_ready=on_ready)
+            status = up(
+                flags,
+                with_parent=with_parent,
+                is_service=is_service,
+                inherited=inherited,
+                on_ready=on_ready,
+                beat=heartbeat.beat,
+            )
         except Exception as error:
             if not inherited or inherited[0].fileno() < 0 or from_restarter is not None:
                 raise
@@ -84,6 +94,12 @@ def run_node_process(flags: Mapping[str, object], *, with_parent: bool, service_
     if record is not None:
         record.clear()
     return status
+
+
+def _inherited_listeners(from_restarter: str | None, *, is_service: bool) -> list[socket.socket]:
+    if from_restarter is not None:
+        return listeners_from([int(from_restarter)] if from_restarter else [])
+    return launchd_listeners() if is_service and sys.platform == "darwin" else systemd_listeners()
 
 
 def _back_off(delay: float, inherited: list[socket.socket]) -> None:

@@ -29,14 +29,18 @@ from p2pmods.cli.installer.plan import Difference
 from p2pmods.cli.installer.service import lingering
 from p2pmods.cli.installer.service.activation import activate, held_address, start_hint
 from p2pmods.cli.installer.service.environment import extra_variables, variable_problems
+from p2pmods.cli.installer.service.frozen_node import kill_node
 from p2pmods.cli.installer.service.lifecycle import (
+    StillLocked,
     cancel_restart,
     check_lasting,
     installed_settings,
     installed_settings_for,
     is_installed,
     remove_service,
+    replace_if_frozen,
     restart_service,
+    stop_if_frozen,
     stop_node,
     wait_and_find_node,
     wait_for_node,
@@ -51,7 +55,7 @@ from p2pmods.cli.installer.service.settings import (
     settings_for,
     start_record,
 )
-from p2pmods.cli.installer.service.systemd_unit_lookup import find_systemd_unit, restart_unit
+from p2pmods.cli.installer.service.systemd_unit_lookup import find_systemd_unit, restart_unit, running_unit
 from p2pmods.cli.installer.service_plan import ServicePlan, plan_new_service, plan_saved_service
 from p2pmods.cli.installer.wanted import Goal
 from p2pmods.cli.options import data_option, json_option, print_group_help, with_settings
@@ -186,7 +190,9 @@ def start(data: Path | None) -> None:
     """
     directory = data_directory(data)
     _check_not_off(directory)
-    node, is_new = _ensure_running(directory)
+    is_replaced = replace_if_frozen(directory)
+    node, is_started = _ensure_running(directory)
+    is_new = is_replaced or is_started
     echo(f"{'Started the node. It is' if is_new else 'The node is already'} running at {node.api}.")
     _print_if_open(node)
     if is_new and read_setup_record(directory) is None:
@@ -266,24 +272,21 @@ def run() -> int:
 
 @data_option
 def stop(data: Path | None) -> None:
-    """Waits for downloads in progress to finish. A service starts the node again at your next login and, after
-    `team create` or `join` with systemd, at the next request from `go`. To keep it stopped, use `p2pmods off`.
+    """Waits for downloads in progress to finish, and kills a node that does not respond. A service starts the node
+    again at your next login and, with systemd, at the next request from `go`. To keep it stopped, use `p2pmods off`.
 
     Examples:
       p2pmods stop
     """
     directory = data_directory(data)
-    node = wait_and_find_node(directory)
-    if node is None:
+    unit = running_unit(directory)
+    is_used = is_leased(directory)
+    if not _stop_or_kill(directory):
         is_canceled = cancel_restart(directory, None)
         echo("Stopped the service, whose node had failed." if is_canceled else "p2pmods is not running.")
         if is_canceled or held_address(directory) is not None:
             _explain_next_start(directory)
         return
-    unit = find_systemd_unit(node.pid)
-    is_used = is_leased(directory)
-    stop_node(node, directory)
-    cancel_restart(directory, node)
     echo(f"Stopped the node (data directory {directory}).")
     if is_used:
         echo(_WAS_IN_USE)
@@ -298,6 +301,22 @@ def stop(data: Path | None) -> None:
         echo(f"hint: start it again with `{unit.command('start')}`")
     else:
         explain_stopped_node(directory)
+
+
+def _stop_or_kill(data: Path) -> bool:
+    """End the node of `data`, and return whether there was one."""
+    if stop_if_frozen(data):
+        return True
+    try:
+        node = wait_and_find_node(data)
+    except StillLocked:  # It froze while it was starting or stopping.
+        kill_node(data)
+        cancel_restart(data, None)
+        return True
+    if node is not None:
+        stop_node(node, data)
+        cancel_restart(data, node)
+    return node is not None
 
 
 def _explain_next_start(data: Path) -> None:
@@ -322,6 +341,7 @@ def restart(data: Path | None) -> None:
     version_check_pending.set(False)  # Its advice would be to run this command.
     directory = data_directory(data)
     _check_not_off(directory)
+    replace_if_frozen(directory)
     old = wait_and_find_node(directory)
     is_used = is_leased(directory)
     if (settings := installed_settings_for(directory)) is not None:

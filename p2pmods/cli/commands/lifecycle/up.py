@@ -37,6 +37,7 @@ from p2pmods.cli.commands.lifecycle.installation_watch import (
 from p2pmods.cli.commands.teams.team_plan import is_set_up_or_in_team
 from p2pmods.cli.installer.listen_port import Caller, ensure_free_port, follow_service_node, has_default_address
 from p2pmods.cli.installer.service.activation import can_be_held, held_address
+from p2pmods.cli.installer.service.heartbeat import BEAT_INTERVAL
 from p2pmods.cli.report.live_status import show_live_status
 from p2pmods.cli.report.mesh import mesh_off_reason, swarm_text
 from p2pmods.cli.signals import cancel_on_signal, was_signaled
@@ -79,11 +80,13 @@ def up(
     is_service: bool = False,
     inherited: Sequence[socket.socket] = (),
     on_ready: Callable[[Address], object] = lambda _listen: None,
+    beat: Callable[[], object] = lambda: None,
 ) -> int:
     """Run a node until SIGTERM or Ctrl-C, and return 0. After an upgrade, the service's node returns EXIT_RESTART.
 
     With `with_parent`, the node also stops once the command that started it has exited and no other is using it.
     `inherited` are the sockets from socket activation. Once the node serves, `on_ready` gets its `listen` address.
+    The event loop calls `beat` every few seconds.
     """
     check_settings_if_trial()
     # The service's own socket unit has no specific address outside loopback, except on Docker's bridge.
@@ -101,7 +104,7 @@ def up(
     deadline = time.monotonic() + (LOCK_TIMEOUT if is_service or inherited else 0)
     while True:
         try:
-            main = partial(_main, with_parent=with_parent, is_service=is_service)
+            main = partial(_main, beat=beat, with_parent=with_parent, is_service=is_service)
             trio.run(main, config, inherited, bridge_sockets, on_ready, installation)
         except BaseExceptionGroup as group:
             # Commands such as `status` lock the data directory briefly while no node is running.
@@ -161,9 +164,12 @@ async def _main(
     on_ready: Callable[[Address], object],
     installation: InstallationWatch,
     *,
+    beat: Callable[[], object],
     with_parent: bool,
     is_service: bool,
 ) -> None:
+    # A system task is canceled last, so it also runs while the node finishes its downloads.
+    trio.lowlevel.spawn_system_task(supervised, "heartbeat", _keep_beating, beat)
     node: Node | None = None
 
     def abort_requests() -> None:
@@ -193,6 +199,12 @@ async def _main(
             discard_stderr()  # The parent command has read all that it needs.
         elif may_rewrite_lines():
             nursery.start_soon(supervised, "status line", show_live_status, node)
+
+
+async def _keep_beating(beat: Callable[[], object]) -> None:
+    while True:
+        beat()
+        await trio.sleep_until(next_tick(BEAT_INTERVAL))
 
 
 async def _stop_after_upgrade(node: Node, installation: InstallationWatch, scope: trio.CancelScope) -> None:

@@ -19,6 +19,7 @@ from p2pmods.cli.installer.go.editor import AWAITS_EDITS, read_state
 from p2pmods.cli.installer.go.goprivate import override_warnings
 from p2pmods.cli.installer.go.goproxy import overriding_variable, redacted_value, require_effect
 from p2pmods.cli.installer.plan import Difference, is_in_go_settings, observe, plan_go, plan_on
+from p2pmods.cli.installer.service.lifecycle import replace_if_frozen
 from p2pmods.cli.installer.service.settings import settings_for
 from p2pmods.cli.installer.service.systemd_unit_lookup import unit_of
 from p2pmods.cli.installer.service_plan import changed_variables
@@ -89,14 +90,17 @@ def on(data: Path | None, *, skip_confirmation: bool) -> None:
       p2pmods on --yes
     """
     directory = data_directory(data)
+    was_frozen = replace_if_frozen(directory)
     if not _can_set_up_alone(directory):
         may_ask = sys.stdin.isatty() and not skip_confirmation
         saves_variables = may_ask and _ask_about_variables(directory)
-        _turn_on(directory, setup_advice(directory, "make `go` use the node"), saves_variables=saves_variables)
+        advice = setup_advice(directory, "make `go` use the node")
+        _turn_on(directory, advice, was_frozen=was_frozen, saves_variables=saves_variables)
     elif skip_confirmation or sys.stdin.isatty():
         set_up_machine(Request({"data": str(directory)}, is_alone=True), skip_confirmation=skip_confirmation)
     else:
-        _turn_on(directory, f"run `{suggest('on --yes')}` to set up this machine without a team")
+        advice = f"run `{suggest('on --yes')}` to set up this machine without a team"
+        _turn_on(directory, advice, was_frozen=was_frozen)
 
 
 def _can_set_up_alone(data: Path) -> bool:
@@ -119,7 +123,7 @@ def _ask_about_variables(data: Path) -> bool:
     return confirm("Make the node use this shell's values?")
 
 
-def _turn_on(directory: Path, advice: str, *, saves_variables: bool = False) -> None:
+def _turn_on(directory: Path, advice: str, *, was_frozen: bool, saves_variables: bool = False) -> None:
     """Restore the earlier setup. `advice` says what to do if there is none."""
     was_off = is_off(directory)
     if not was_off and read_setup_record(directory) is None and settings_for(directory) is None:
@@ -132,6 +136,8 @@ def _turn_on(directory: Path, advice: str, *, saves_variables: bool = False) -> 
     done = outcome.done
     is_left_to_user = done.go is not None and done.go.is_left_to_user
     repairs = [] if was_off or is_left_to_user else done.repairs()
+    if was_frozen:
+        repairs.insert(0, "Replace the node, which was not responding")
     rows = [("Node", f"running at {outcome.node.api}"), *(("Repair", text) for text in repairs)]
     if done.go is None or not (done.go.record or done.go.proxy_edit):
         notes = [f"hint: {advice}"]

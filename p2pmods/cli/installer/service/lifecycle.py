@@ -12,12 +12,14 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from p2pmods.base.errors import UserError
+from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.onefile import install_directory
 from p2pmods.cli.client.control_api import find_node, read_node_file
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.client.settings_and_store import load_service_settings
 from p2pmods.cli.installer.listen_port import Caller, ensure_free_port
 from p2pmods.cli.installer.service.activation import activate, can_be_held
+from p2pmods.cli.installer.service.frozen_node import kill_if_frozen, kill_node
 from p2pmods.cli.installer.service.log_file import start_failure
 from p2pmods.cli.installer.service.managers import UNLOAD_TIMEOUT, Background, manager_of, service_manager
 from p2pmods.cli.installer.service.settings import (
@@ -31,7 +33,7 @@ from p2pmods.cli.installer.service.settings import (
     start_record,
     write_settings,
 )
-from p2pmods.cli.installer.service.systemd_unit_lookup import find_systemd_unit
+from p2pmods.cli.installer.service.systemd_unit_lookup import find_systemd_unit, unit_of
 from p2pmods.cli.terminal.output import echo_err
 from p2pmods.config.settings.docker import host_to_hold
 from p2pmods.config.settings.settings import PREFIX
@@ -142,7 +144,9 @@ def wait_for_node(data: Path) -> RunningNode:
         waited = time.monotonic() - started
         seems_gone = Background.has_failed() if settings and settings.is_background else waited > START_TIMEOUT
         if (seems_gone and not is_locked(data)) or waited > LIMITS.start_timeout:
-            raise start_failure(data)
+            if (node := wait_and_find_node(data)) is None:  # It may be migrating its data.
+                raise start_failure(data)
+            break
         time.sleep(POLL_INTERVAL)
     return node
 
@@ -204,10 +208,10 @@ def cancel_restart(data: Path, stopped: RunningNode | None) -> bool:
     """
     settings, deadline = settings_for(data), time.monotonic() + UNLOAD_TIMEOUT
     # After a clean stop, the restarter exits by itself, with a status that tells Task Scheduler that all went well.
-    while settings and stopped and find_restarter() and time.monotonic() < deadline:
+    while settings and stopped and _is_exiting(stopped) and time.monotonic() < deadline:
         time.sleep(POLL_INTERVAL)
     record = start_record()
-    if settings is None or not record.started or (stopped is not None and stopped.pid == record.pid):
+    if settings is None or not record.started:
         return False
     is_pending = not settings.is_background or find_restarter() is not None
     manager_of(settings).stop()
@@ -215,8 +219,36 @@ def cancel_restart(data: Path, stopped: RunningNode | None) -> bool:
     return is_pending
 
 
+def _is_exiting(stopped: RunningNode) -> bool:
+    """Return whether the node or its restarter has yet to record a clean stop. A killed node never does."""
+    record = start_record()
+    return find_restarter() is not None or (record.pid == stopped.pid and record.started > 0)
+
+
+def stop_if_frozen(data: Path) -> bool:
+    """Kill the node of `data` if it is frozen, and keep the service from restarting it. Return whether it was."""
+    is_killed = kill_if_frozen(data)
+    if is_killed:
+        cancel_restart(data, None)
+    return is_killed
+
+
+def replace_if_frozen(data: Path) -> bool:
+    """Kill the node of `data` if it is frozen, and wait for any automatic restart. Return whether it was frozen.
+
+    That restart keeps the port open, so the requests that are waiting there still succeed.
+    """
+    if not kill_if_frozen(data):
+        return False
+    with suppress(UserError):  # The caller starts the node if nothing else has.
+        if activate(data) is None and unit_of(data) is not None:
+            wait_for_node(data)
+    return True
+
+
 def stop_for_good(data: Path) -> None:
     """Stop a node that the service does not run. Raises UserError if something else would start it again."""
+    replace_if_frozen(data)
     node = find_node(data)
     if node is None and is_locked(data):
         raise UserError("the node is not responding", hint="terminate its process")
@@ -230,46 +262,51 @@ def stop_for_good(data: Path) -> None:
 
 def stop_running_node(data: Path) -> None:
     """Stop the node on `data`, if there is one."""
+    stop_if_frozen(data)
     if (node := find_node(data)) is not None:
         stop_node(node, data)
 
 
 def stop_node(node: RunningNode, data: Path) -> None:
-    """Ask the node to shut down gracefully, and wait until it has unlocked `data`. Raises UserError on a timeout."""
+    """Ask the node to shut down, and wait until it has unlocked `data`. Kill it after a timeout. Raises UserError."""
     node.post("stop", {})
     notice = f"Waiting for downloads in progress.\nhint: terminate process {node.pid} to cancel them"
-    error = f"the node did not stop within {STOP_TIMEOUT:.0f} s\nhint: kill process {node.pid}"
-    for _ in _while_locked(data, notice, error):
+    for is_overdue in _while_locked(data, notice):
         with suppress(UserError):
             if (successor := read_node_file(data)) is not None and successor.token != node.token:
                 return  # A request has already started the next node.
+        if is_overdue:
+            kill_node(data)
+            return
         time.sleep(POLL_INTERVAL)
+
+
+class StillLocked(UserError):
+    """The process that has locked the data directory has neither exited nor accepted a connection in time."""
 
 
 def wait_and_find_node(data: Path) -> RunningNode | None:
     """Like `find_node`, but wait for a node that does not accept connections because it is starting or stopping."""
     if (node := find_node(data)) is not None:
         return node
-    notice = f"Waiting for the p2pmods process that is using {data}."
-    error = f"a p2pmods process is using {data}, but is not responding\nhint: wait for it to finish, or kill it"
-    for _ in _while_locked(data, notice, error):
+    for is_overdue in _while_locked(data, f"Waiting for the p2pmods process that is using {data}."):
+        if is_overdue:
+            raise StillLocked(
+                f"a p2pmods process is using {data}, but is not responding",
+                hint=f"wait for it to finish, or run `{suggest('stop')}`",
+            )
         time.sleep(POLL_INTERVAL)
         if (node := find_node(data)) is not None:
             break
     return node
 
 
-def _while_locked(data: Path, notice: str, error: str) -> Iterator[None]:
-    """Yield repeatedly while a process has `data` locked.
-
-    Prints `notice` after STOP_NOTICE_DELAY, and raises UserError with `error` after STOP_TIMEOUT.
-    """
+def _while_locked(data: Path, notice: str) -> Iterator[bool]:
+    """While `data` is locked, keep yielding whether STOP_TIMEOUT has passed. Print `notice` if it takes a while."""
     started, is_announced = time.monotonic(), False
     while is_locked(data):
         waited = time.monotonic() - started
-        if waited > STOP_TIMEOUT:
-            raise UserError(error)
         if waited >= STOP_NOTICE_DELAY and not is_announced:
             is_announced = True
             echo_err(notice)
-        yield
+        yield waited > STOP_TIMEOUT

@@ -75,7 +75,7 @@ class Restarter:
     """Runs the node's `command` until it exits with status 0. SIGTERM stops the node and then the restarter.
 
     After a crash, the restarter opens the node's port and hands it to the next node, so that `go` waits for that node
-    instead of failing. It keeps no copy: the port closes if the node cannot start, and stays closed during a delay.
+    instead of failing. The port closes if the node cannot start, and stays closed during a delay.
     """
 
     def __init__(self, record_path: str, command: list[str]) -> None:
@@ -127,50 +127,63 @@ class Restarter:
 
     def _run_node(self) -> int:
         """Run one node, and return its exit status."""
-        try:
-            node, has_socket = self._start_node()
-        except OSError as error:  # An upgrade may be replacing the program.
-            _log(f"cannot run {self._command[0]}: {error.strerror}")
-            return 1
-        with node:
-            self._node = node
+        with ExitStack() as until_ready:
+            listener = self._open_port(until_ready)
+            try:
+                node = self._node = self._start_node(listener)
+            except OSError as error:  # An upgrade may be replacing the program.
+                _log(f"cannot run {self._command[0]}: {error.strerror}")
+                return 1
             if self._is_ending:
                 node.terminate()
             if node.stdout is not None:
-                if select.select([node.stdout], [], [], HOLD_TIMEOUT if has_socket else None)[0]:
-                    self._address = node.stdout.readline(_RECORD_SIZE).decode("ascii", "replace").split()
-                else:  # The next node gets no socket, and so has as much time as it needs.
-                    _kill_group(node.pid)
+                if listener is not None:
+                    _hold_port(listener, node.stdout.fileno())
+                self._address = node.stdout.readline(_RECORD_SIZE).decode("ascii", "replace").split()
+        with node:
             status = node.wait()
         if status < 0 and not self._is_ending:
             _kill_group(node.pid)  # The standalone binary runs the node in a child, which may have survived.
             _log(f"the node was killed by signal {-status}")
         return status
 
-    def _start_node(self) -> tuple[subprocess.Popen[bytes], bool]:
-        """Start a node, and return whether it was given a listening socket. Raises OSError.
+    def _open_port(self, stack: ExitStack) -> socket.socket | None:
+        """Listen where the previous node did. Without this socket, the next node opens the port itself."""
+        address, self._address = self._address, []
+        with suppress(OSError, ValueError, OverflowError):
+            host, port = address
+            family = socket.AF_INET6 if ":" in host else socket.AF_INET
+            return stack.enter_context(
+                socket.create_server((host, int(port)), family=family, backlog=socket.SOMAXCONN)
+            )
+        return None
+
+    def _start_node(self, listener: socket.socket | None) -> subprocess.Popen[bytes]:
+        """Start a node. Raises OSError.
 
         On Windows it gets a hidden console. Without any console, every `go` and `git` process that it starts would
         open a window.
         """
-        address, self._address, descriptors = self._address, [], []
-        with ExitStack() as stack:
-            with suppress(OSError, ValueError, OverflowError):  # Without a socket, the node opens the port itself.
-                host, port = address
-                family = socket.AF_INET6 if ":" in host else socket.AF_INET
-                listener = socket.create_server((host, int(port)), family=family, backlog=socket.SOMAXCONN)
-                descriptors.append(stack.enter_context(listener).fileno())
-            is_posix = os.name != "nt"
-            node = subprocess.Popen(
-                self._command,
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE if is_posix else None,
-                env={**os.environ, SOCKET_VARIABLE: "".join(map(str, descriptors))},
-                pass_fds=descriptors,
-                start_new_session=is_posix,
-                creationflags=getattr(subprocess, "CREATE_NO_WINDOW", 0),
-            )
-        return node, bool(descriptors)
+        descriptors = [] if listener is None else [listener.fileno()]
+        is_posix = os.name != "nt"
+        return subprocess.Popen(
+            self._command,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE if is_posix else None,
+            env={**os.environ, SOCKET_VARIABLE: "".join(map(str, descriptors))},
+            pass_fds=descriptors,
+            start_new_session=is_posix,
+            creationflags=getattr(subprocess, "CREATE_NO_WINDOW", 0),
+        )
+
+
+def _hold_port(listener: socket.socket, output: int) -> None:
+    """Wait until the node writes to or closes its `output`. If that takes long, turn its clients away meanwhile."""
+    listener.setblocking(False)
+    select.select([output], [], [], HOLD_TIMEOUT)
+    while output not in select.select([output, listener.fileno()], [], [])[0]:
+        with suppress(OSError):
+            listener.accept()[0].close()
 
 
 def report_ready(address: str) -> None:

@@ -56,13 +56,20 @@ def restart_unit(unit: SystemdUnit) -> None:
         )
 
 
-def unit_of(data: Path) -> SystemdUnit | None:
-    """Return the service that runs the node of `data` or, failing that, a system unit that runs `up` on `data`."""
+def running_unit(data: Path) -> SystemdUnit | None:
+    """Return the service that is running the node of `data`, without asking that node."""
     with suppress(UserError):
         pid = read_node_json(data, lambda fields: int(fields["pid"]))
         # After a crash and a reboot, that PID may belong to any service.
-        if pid and is_locked(data) and (unit := find_systemd_unit(pid)):
-            return unit
+        if pid and is_locked(data):
+            return find_systemd_unit(pid)
+    return None
+
+
+def unit_of(data: Path) -> SystemdUnit | None:
+    """Return the service that runs the node of `data` or, failing that, a system unit that runs `up` on `data`."""
+    if unit := running_unit(data):
+        return unit
     setting = re.compile(rf"""(?m)^[^#;\n]*(P2PMODS_DATA=|--data[= ])["']?{re.escape(str(data))}/?(["'\s]|$)""")
     for file in sorted(SYSTEM_UNITS.glob("*.service")):
         with suppress(OSError):

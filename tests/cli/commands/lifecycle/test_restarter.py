@@ -149,42 +149,38 @@ def test_a_process_that_reuses_the_restarters_id_is_left_alone(data: Path) -> No
     assert find_restarter() is None
 
 
-# The first run becomes ready and crashes. The second connects to its own socket, and then hangs or fails. The third
-# checks that the connection is gone.
+# The first run becomes ready and crashes. The second connects to its own socket and fails; if it is slow, it first
+# waits until that connection is closed. The third checks that the port is closed.
 NODE = """
-import os, socket, sys, time
+import os, socket, sys
 runs, port, fault = sys.argv[1:]
 with open(runs, "a") as file:
     file.write(str(bool(os.environ["_P2PMODS_RESTARTER_SOCKET"])) + " ")
 run = len(open(runs).read().split())
 if run == 1:
     print("127.0.0.1", port, flush=True)
-if run == 2 and fault == "hang":
-    time.sleep(600)
-if socket.socket().connect_ex(("127.0.0.1", int(port))) == 0:
+client = socket.socket()
+if client.connect_ex(("127.0.0.1", int(port))) == 0:
+    if fault == "slow":
+        client.settimeout(60)
+        client.recv(1)
     open(runs + ".open", "a").write(str(run))
 sys.exit(run < 3)
 """
 
 
 @pytest.mark.posix("inherited sockets")
-@pytest.mark.parametrize("fault", ["exit", "hang"])
-def test_the_port_closes_if_the_restarted_node_cannot_start(
+@pytest.mark.parametrize("fault", ["exit", "slow"])
+def test_clients_do_not_wait_for_a_restarted_node_that_fails_or_is_slow(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str
 ) -> None:
-    runs, wait = tmp_path / "runs", restarter.select.select
-
-    def expire(readers: list[object], *arguments: object) -> object:
-        if fault == "hang" and arguments[-1] is not None:
-            wait_until_sync(lambda: "True" in runs.read_text(), timeout=120)
-            return [], [], []
-        return wait(readers, *arguments)
-
-    monkeypatch.setattr(restarter.select, "select", expire)
+    runs = tmp_path / "runs"
+    if fault == "slow":
+        monkeypatch.setattr(restarter, "HOLD_TIMEOUT", 0)
     command = [sys.executable, "-S", "-c", NODE, str(runs), str(free_port()), fault]
     assert Restarter(str(tmp_path / "starts"), command).run() == 0
     assert runs.read_text().split() == ["False", "True", "False"]
-    assert "".join(path.read_text() for path in tmp_path.glob("*.open")) == "2" * (fault == "exit")
+    assert (tmp_path / "runs.open").read_text() == "2", "a slow node is not killed"
 
 
 def test_the_restarter_imports_almost_nothing(tmp_path: Path) -> None:

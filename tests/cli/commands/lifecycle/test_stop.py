@@ -94,8 +94,23 @@ async def test_a_stopping_node_is_not_reported_as_gone_and_a_second_signal_ends_
         await held.requested.wait()
         process.send_signal(signal.SIGTERM)
         await wait_draining(process)
-        stopped = await sandbox.p2pmods("stop")
-        assert stopped.status == 1
-        assert f"a p2pmods process is using {sandbox.data}" in stopped.err
+        started = await sandbox.p2pmods("start")
+        assert started.status == 1
+        assert f"a p2pmods process is using {sandbox.data}" in started.err
         process.send_signal(signal.SIGTERM)
         assert await trio.to_thread.run_sync(process.wait, ServerLimits().shutdown_stall_timeout / 2) == 0
+
+
+@pytest.mark.posix("signals")
+@pytest.mark.parametrize("is_stopping", [False, True])
+async def test_a_node_that_outlasts_the_deadline_is_killed(sandbox, monkeypatch, is_stopping):
+    held = HeldResponse(sandbox)
+    monkeypatch.setattr(lifecycle, "STOP_TIMEOUT", 0)
+    with sandbox.started("up") as process, request_zip(await node_url(sandbox, process)):
+        await held.requested.wait()
+        if is_stopping:
+            process.send_signal(signal.SIGTERM)
+            await wait_draining(process)
+        stopped = await sandbox.p2pmods("stop")
+        assert (stopped.status, stopped.out.startswith("Stopped")) == (0, True)
+        assert await trio.to_thread.run_sync(process.wait, 20) < 0

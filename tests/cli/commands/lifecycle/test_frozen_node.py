@@ -1,0 +1,146 @@
+"""A frozen node is replaced by itself, and the commands that stop or repair a node work on it."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from dataclasses import replace
+from functools import partial
+
+import psutil
+import pytest
+
+from p2pmods.builds.sessions.client_process import is_alive
+from p2pmods.cli.client.control_api import find_node
+from p2pmods.cli.client.limits import LIMITS
+from p2pmods.cli.installer.service import frozen_node, lifecycle, managers
+from p2pmods.cli.installer.service.activation import activate
+from p2pmods.cli.installer.service.settings import find_restarter
+from tests.cli.commands.lifecycle.test_restarter import free_port
+from tests.cli.runner import p2pmods_in_process
+from tests.polling import wait_until_sync
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("node_processes")]
+
+# Shortens the watchdog's timeouts once the file `hurry` exists, and counts the heartbeats.
+CUSTOMIZATION = """
+import os
+from p2pmods.cli.installer.service import heartbeat, watchdog
+here = os.path.dirname(__file__)
+heartbeat.BEAT_INTERVAL = watchdog.CHECK_INTERVAL = 0.05
+next_beat, read = watchdog._next_beat, watchdog.StallClock.read
+def count(*arguments):
+    beat = next_beat(*arguments)
+    with open(here + "/beats", "ab") as file:
+        file.write(beat or b"")
+    return beat
+watchdog._next_beat = count
+watchdog.StallClock.read = lambda clock: read(clock) + watchdog.FREEZE_TIMEOUT * os.path.exists(here + "/hurry")
+"""
+
+
+@pytest.fixture
+def data(home, monkeypatch):
+    """The data directory of a machine without a service manager."""
+    monkeypatch.setenv("P2PMODS_DATA", str(home / "data"))
+    monkeypatch.setenv("P2PMODS_UPSTREAM", "off")
+    monkeypatch.setenv("P2PMODS_MESH", "false")
+    monkeypatch.setenv("P2PMODS_LISTEN", f"127.0.0.1:{free_port()}")
+    monkeypatch.setattr(type(managers.service_manager()), "is_available", lambda _self: False)
+    yield home / "data"
+    lifecycle.remove_service()
+
+
+def succeed(*command):
+    done = p2pmods_in_process(*command)
+    assert done.status == 0, done.err
+    return done
+
+
+def freeze(data):
+    process = psutil.Process(find_node(data).pid)
+    process.suspend()
+    return process
+
+
+@pytest.fixture
+def impatient(monkeypatch):
+    monkeypatch.setattr(frozen_node, "RESPONSE_TIMEOUT", 0.3)
+    monkeypatch.setattr(frozen_node, "find_node", partial(find_node, limits=replace(LIMITS, health_timeout=0.2)))
+
+
+def test_a_node_beats_until_it_freezes_and_is_then_replaced(data, tmp_path, monkeypatch):
+    (tmp_path / "sitecustomize.py").write_text(CUSTOMIZATION)
+    (tmp_path / "beats").touch()
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    succeed("start")
+    wait_until_sync(lambda: (tmp_path / "beats").read_text().endswith("rrr"), timeout=60)
+    process = freeze(data)
+    (tmp_path / "hurry").touch()
+    wait_until_sync(lambda: not is_alive(process), timeout=60)
+    (tmp_path / "hurry").unlink()
+    wait_until_sync(lambda: activate(data), timeout=120)
+    log = (data / "service.log").read_text()
+    assert "has stopped responding" in log
+    assert ("in run_node_process" in log) == (os.name != "nt")
+
+
+@pytest.mark.usefixtures("impatient")
+@pytest.mark.parametrize(
+    ("repairs", "ending"),
+    [
+        (["on", "start"], "stop"),
+        (["restart"], "off"),
+        ([], "uninstall --yes"),
+    ],
+)
+def test_commands_replace_or_end_a_frozen_node(data, repairs, ending):
+    succeed("on", "--yes")
+    for command in repairs:
+        process = freeze(data)
+        assert "already" not in succeed(command).out
+        assert not is_alive(process)
+        assert find_node(data) is not None
+    process = freeze(data)
+    assert f"Killed process {process.pid}" in succeed(*ending.split()).err
+    assert (is_alive(process), find_restarter(), find_node(data)) == (False, None, None)
+
+
+@pytest.mark.usefixtures("impatient")
+def test_neither_another_process_nor_a_node_that_recovers_is_killed(data, monkeypatch):
+    succeed("start")
+    process = freeze(data)
+    with subprocess.Popen([sys.executable, "-S", "-c", "open(0).read()", "up"], stdin=subprocess.PIPE) as other:
+        for content in (other.pid, -1, 0, 10**19):
+            (data / "lock.pid").write_text(str(content))
+            assert "cannot be identified" in p2pmods_in_process("stop").err
+        assert other.poll() is None
+
+    (data / "lock.pid").write_text(str(process.pid))
+    monkeypatch.setattr(frozen_node, "RESPONSE_TIMEOUT", 60)
+    monkeypatch.setattr(frozen_node, "echo_err", lambda _notice: process.resume())
+    assert "already" in succeed("start").out
+    assert is_alive(process)
+
+
+def test_a_command_waits_for_a_node_that_is_slow_to_open_its_data(data, tmp_path, monkeypatch):
+    """The node has locked its data, and continues only once the command has given up on an ordinary start."""
+    (tmp_path / "sitecustomize.py").write_text(
+        "import os, sys, time\n"
+        "if 'up' in sys.orig_argv and 'run' not in sys.orig_argv:\n"
+        "    def migrate(event, _):\n"
+        "        while event == 'sqlite3.connect' and not os.path.exists(__file__ + '.done'):\n"
+        "            time.sleep(0.05)\n"
+        "    sys.addaudithook(migrate)\n"
+    )
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+
+    def wait_until_locked(_data):
+        wait_until_sync((data / "lock.pid").exists, timeout=60)
+
+    monkeypatch.setattr(lifecycle, "activate", wait_until_locked)
+    monkeypatch.setattr(lifecycle, "LIMITS", replace(LIMITS, start_timeout=0))
+    monkeypatch.setattr(lifecycle, "STOP_NOTICE_DELAY", 0)
+    monkeypatch.setattr(lifecycle, "echo_err", lambda _notice: (tmp_path / "sitecustomize.py.done").touch())
+    assert "Started" in succeed("start").out
