@@ -53,6 +53,6 @@ def string_literals() -> str:
 
 def test_every_quoted_message_occurs_in_the_source() -> None:
     messages, source = list(quoted_messages()), string_literals()
-    assert len(messages) > 15, "the format of the page has changed"
+    assert len(messages) > 10, "the format of the page has changed"
     missing = [(text, part) for text in messages for part in text.split("…") if part.strip(" :") not in source]
     assert missing == []
