@@ -74,6 +74,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.transfer.relay import RelayJob
     from p2pmods.mesh.transfer.sender import FilesForPeers
     from p2pmods.mesh.upload_rate import UploadRateLimiter
+    from p2pmods.protocol.directory.bans import BadDataBans
     from p2pmods.protocol.directory.messages import ActiveDownload, Capabilities, Provider
     from p2pmods.protocol.identity.records import SignedRecord
     from p2pmods.protocol.identity.swarm import Swarm
@@ -104,8 +105,8 @@ class MeshContext:
 
     `capabilities` returns how well this node can download for others. `tree_state` is described in `LookupClient`.
     `answer_sumdb` answers a peer's request about the checksum database, and `check_head(note, node_id)` checks a
-    peer's signed tree head. `on_uploaded` is described in `FileSender`. All meshes of a node share `rate_limiter` and
-    `names`.
+    peer's signed tree head. `on_uploaded` is described in `FileSender`. All meshes of a node share `rate_limiter`,
+    `names` and `bad_data`.
     """
 
     peer_files: FilesForPeers
@@ -118,6 +119,7 @@ class MeshContext:
     own_route: Callable[[], RouteStatus]  # blocks
     rate_limiter: UploadRateLimiter
     names: MachineNames
+    bad_data: BadDataBans
     limits: MeshLimits
 
 
@@ -186,7 +188,7 @@ def build_membership(
     rendezvous = Rendezvous()
     provider_records = ProviderRecords(inputs.entropy, limits.directory)
     records = NodeRecords(roles, provider_records.book)
-    bans = PeerBans(links.node_id, links.linked)
+    bans = PeerBans(links.node_id, links.linked, inputs.context.bad_data)
     address_check = AddressCheck(swim, local_addresses)
     introductions = Introductions(
         links, bans, directors=lambda: rendezvous.directors, record=lambda: records.record.raw, limits=limits.members

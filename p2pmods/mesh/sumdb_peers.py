@@ -86,7 +86,8 @@ class SumdbPeers:
 
     def ban(self, error: PeerError) -> None:
         """Ban the peer that caused `error`, because its response was wrong or late."""
-        self._bans.ban(error.node_id, now=trio.current_time(), timed_out=isinstance(error, PeerTimeout))
+        is_late = isinstance(error, PeerTimeout)
+        self._bans.ban(error.node_id, now=trio.current_time(), sent_bad_data=not is_late, timed_out=is_late)
 
     async def _handle_request(self, call: PeerRequest) -> None:
         """Answer a peer's request.

@@ -14,6 +14,7 @@ from p2pmods.builds.replication.audience import Audience
 from p2pmods.builds.sessions.build_processes import caches_in_use
 from p2pmods.node.own_route import own_route
 from p2pmods.node.swarm_runner import MeshParts
+from p2pmods.protocol.directory.bans import BadDataBans
 from p2pmods.proxy.fetch.peers.client import RelayFetcher
 from p2pmods.proxy.sharing.manifest_signer import ManifestSigner
 from p2pmods.proxy.sharing.shared_files import SharedFiles
@@ -78,6 +79,7 @@ def build_sharing(
         recovery = fetch.bucket_recovery if context.config.seed or writer is not None else None
         parts = MeshParts(
             key=key,
+            bad_data=BadDataBans(),
             names=core.names,
             is_ci=is_ci_job(context.environ),
             store=store,

@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.membership.machine_names import MachineNames
     from p2pmods.mesh.messages import RouteStatus
     from p2pmods.mesh.sharing_policy import SharingPolicy
+    from p2pmods.protocol.directory.bans import BadDataBans
     from p2pmods.proxy.ingest.peer_sumdb import PeerSumdbClient
     from p2pmods.proxy.sharing.shared_files import SharedFiles
     from p2pmods.sources.sumdb_client.interface import SumdbClient
@@ -125,6 +126,7 @@ class MeshParts:
 
     key: NodeKey
     names: MachineNames
+    bad_data: BadDataBans
     is_ci: bool  # whether the environment variable CI is set
     store: Store
     upstream: Upstream
@@ -187,6 +189,7 @@ class SwarmRunner:
             own_route=partial(parts.own_route, config.swarm.name),
             rate_limiter=parts.rate_limiter,
             names=parts.names,
+            bad_data=parts.bad_data,
             limits=limits,
         )
         self.mesh = self._new_mesh(sockets)

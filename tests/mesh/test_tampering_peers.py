@@ -239,8 +239,18 @@ async def test_peer_that_forges_a_record_is_not_asked_for_another(pair):
 
     for module in (WIDGET, OTHER):
         assert not (await pair.ann.get(f"/sumdb/{pair.world.log.name}/lookup/{module}")).is_success
+        pair.mesh.bans.unban(pair.eve.node_id)  # as for each new link
     assert [request.module for request in pair.eve.received if isinstance(request, AskRecord)] == [WIDGET]
-    assert (await pair.ann.status())["alarms"] == []
+    await check_discarded(pair)
+
+
+async def test_peer_that_is_asked_directly_is_banned_for_a_forged_record(pair):
+    pair.world.publish()
+    await pair.ann.node.sumdb.latest()
+    pair.eve.handlers[AskRecord] = replying(forged_record(pair.world))
+    with pytest.raises(PeerError):
+        await pair.ann.node.sumdb.receive(WIDGET, None, pair.eve.node_id)
+    await check_discarded(pair)
 
 
 async def test_fork_that_a_lookup_for_a_peer_reveals_raises_the_alarm(pair):

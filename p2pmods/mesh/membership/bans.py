@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.protocol.directory.bans import NETWORK_CHANGE_GRACE, SHORT_BAN_DURATION, BanList
+from p2pmods.protocol.directory.bans import NETWORK_CHANGE_GRACE, SHORT_BAN_DURATION, BadDataBans, BanList
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -20,15 +20,18 @@ UNKNOWN_NODE_BAN_DURATION: Final = 3.0  # seconds; short, because the node may j
 class PeerBans:
     """One ban list for each reason to avoid a peer.
 
-    `node_id` is this node's ID. `linked` returns the nodes that currently have a link.
+    `node_id` is this node's ID. `linked` returns the nodes that currently have a link. All meshes of a node share
+    `bad_data`, so that a peer cannot escape its ban through another swarm or a restart of the mesh.
     """
 
-    def __init__(self, node_id: str, linked: Callable[[], frozenset[str]]) -> None:
+    def __init__(
+        self, node_id: str, linked: Callable[[], frozenset[str]], bad_data: BadDataBans | None = None
+    ) -> None:
         self._linked = linked
         # Homes that did not respond or gave misleading answers. The next home is asked instead.
-        self.homes = BanList(node_id, self.relay_only_nodes, grace=NETWORK_CHANGE_GRACE)
+        self.homes = BanList(node_id, self.relay_only_nodes, grace=NETWORK_CHANGE_GRACE, bad_data=bad_data)
         # Peers that sent nothing or a wrong file. They are not asked for zips.
-        self.providers = BanList(node_id, grace=NETWORK_CHANGE_GRACE)
+        self.providers = BanList(node_id, grace=NETWORK_CHANGE_GRACE, bad_data=bad_data)
         # Fetchers that let a lease from this home expire. They get no new lease.
         self.fetchers = BanList(duration=SHORT_BAN_DURATION)
         # Neighbors that a query could not reach. They are not dialed for the next query.

@@ -20,6 +20,7 @@ from p2pmods.base.errors import (
     NotFound,
     P2pmodsError,
     PeerError,
+    PeerTimeout,
     SourceError,
     SumdbError,
     SumdbSecurityError,
@@ -150,9 +151,9 @@ class LogSources:
         for node_id in tried_peers:
             try:
                 return await self.with_peer(node_id, attempt)
-            except PeerError as error:
+            except PeerTimeout as error:
                 self._peers().ban(error)
-            except SourceError:
+            except (PeerError, SourceError):
                 pass  # This peer cannot help; try the next.
         raise NoResult
 
@@ -175,8 +176,8 @@ class LogSources:
     ) -> T:
         """Run `attempt` against one peer, which may already have sent `bundle`.
 
-        Raises PeerError if the peer's data fails verification. A timeout here is not the peer's fault, because the
-        attempt may be waiting for other work. The mesh times each of the peer's replies separately.
+        If the peer's data fails verification, bans it and raises PeerError. A timeout here is not the peer's fault,
+        because the attempt may be waiting for other work. The mesh times each of the peer's replies separately.
         """
         source = PeerLog(self._log, self._peers, node_id, bundle)
         try:
@@ -184,10 +185,15 @@ class LogSources:
                 return await attempt(source)
         except trio.TooSlowError:
             raise Unavailable(node_id, f"lookup timed out after {self._limits.peer_timeout:g} seconds") from None
-        except SumdbSecurityError:
+        except (SumdbSecurityError, PeerTimeout):
+            raise
+        except PeerError as error:
+            self._peers().ban(error)
             raise
         except (SumdbError, MalformedData) as error:
-            raise PeerError(node_id, f"sent an invalid proof: {error}") from error
+            invalid = PeerError(node_id, f"sent an invalid proof: {error}")
+            self._peers().ban(invalid)
+            raise invalid from error
 
     def _may_share(self, module: ModuleVersion | None) -> bool:
         return module is None or (self._privacy is not None and self._privacy.may_tell_peers(module.path))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+from itertools import product
 from types import SimpleNamespace
 
 import pytest
@@ -11,7 +13,7 @@ from p2pmods.base.errors import PeerError, PeerTimeout
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.mesh.membership.bans import PeerBans
 from p2pmods.mesh.sumdb_peers import SumdbPeers
-from p2pmods.protocol.directory.bans import FIRST_TIMEOUT_BAN_DURATION, BanList
+from p2pmods.protocol.directory.bans import FIRST_TIMEOUT_BAN_DURATION, BadDataBans, BanList
 from p2pmods.proxy.ingest.ingester import ingest_peer_metadata
 from tests.mesh.fakes import FakeLinks
 from tests.world import WIDGET
@@ -85,3 +87,50 @@ async def test_home_that_sends_no_tree_head_is_banned_only_briefly() -> None:
         True,
         False,
     )
+
+
+@pytest.mark.parametrize("seed", range(20))
+async def test_only_time_ends_a_ban_for_bad_data(seed, mock_clock, monkeypatch) -> None:
+    monkeypatch.setattr("p2pmods.protocol.directory.bans.MAX_BANS", 4)
+    rng, shared, peers = random.Random(seed), BadDataBans(), ["eve", "kim", "mallory"]
+    meshes = [PeerBans("me", frozenset, shared) for _ in range(2)]
+    banned_until = dict.fromkeys(peers, 0.0)
+
+    for _ in range(200):
+        mock_clock.jump(rng.choice([0, 0, 1, 20, 200]))
+        peer, bans, now = rng.choice(peers), rng.choice(meshes), trio.current_time()
+        checksums = SumdbPeers(FakeLinks(), None, bans.homes, None, None)
+        match rng.choice(["file", "record", "timeout", "reconnect", "other keys", "network", "restart"]):
+            case "file":
+                bans.ban(peer)
+                banned_until[peer] = now + 600
+            case "record":
+                checksums.ban(PeerError(peer, "sent an invalid proof"))
+                banned_until[peer] = now + 600
+            case "timeout":
+                checksums.ban(PeerTimeout(peer, "timed out"))
+            case "reconnect":
+                bans.unban(peer)
+            case "other keys":
+                for ban_list, key in product((bans.homes, bans.providers), "abcde"):
+                    ban_list.ban(key, now=now)
+            case "network":
+                bans.unban_all()
+            case "restart":
+                meshes[meshes.index(bans)] = PeerBans("me", frozenset, shared)
+
+        expected = {peer for peer in peers if banned_until[peer] > now}
+        observed = rng.choice(meshes)
+        assert set(filter(observed.is_banned_for_bad_data, peers)) == expected
+        assert set(filter(observed.is_banned, peers)) == expected
+        assert observed.homes.banned(now=now) >= expected
+
+
+def test_bad_data_under_other_keys_evicts_no_ban_and_uses_bounded_memory(monkeypatch) -> None:
+    monkeypatch.setattr("p2pmods.protocol.directory.bans.MAX_BANS", 2)
+    bans = BanList()
+    for node in "abcdef":
+        bans.ban(node, now=0, sent_bad_data=True)
+    assert bans.banned(now=599) == set("abef")
+    bans.ban("g", now=600, sent_bad_data=True)
+    assert bans.is_banned_for_bad_data("g", now=600)

@@ -134,3 +134,11 @@ async def test_stopped_node_keeps_the_roster_of_the_settings_team_and_deletes_a_
         assert await swarms.leave("office")
     assert roster.read_bytes() == saved
     assert not document.exists()
+
+
+@pytest.mark.slow
+async def test_ban_for_bad_data_applies_in_every_swarm(cluster):
+    ann = await cluster.start("ann")
+    ann.node.mesh.bans.ban("eve")
+    await private_swarms.join(ann, swarm=LAB)
+    assert [mesh.bans.is_banned("eve") for mesh in ann.node.swarms.meshes()] == [True, True]
