@@ -51,7 +51,10 @@ async def test_stalled_provider_is_used_only_if_the_upstream_fails(world, cluste
     if not is_upstream_up:
         world.upstream.fault(".zip", faults.status(404))
     assert await download(world, bob) == ("upstream" if is_upstream_up else "peer")
-    assert not bob.node.mesh.zip_claims.outcomes["failed"]
+    claims = bob.node.mesh.zip_claims
+    await wait_until(lambda: not claims._claims)
+    counted = {outcome: count for outcome, count in claims.outcomes.items() if count}
+    assert counted == {"upstream-alone" if is_upstream_up else "holder": 1}
     await wait_until(lambda: not list((bob.node.config.data / "tmp").rglob("*.part")))
 
 
@@ -109,3 +112,12 @@ async def test_private_module_and_its_probes_wait_for_no_silent_teammate(world, 
     assert await private_modules.fetch_statuses(bob) == {200}
     assert (await bob.file(ModuleVersion(f"{lib.path}/sub", lib.version), "info")).status_code == 404
     assert (await bob.get(f"/{lib.path}/sub/@v/list")).status_code == 404
+
+
+async def test_canceled_claim_is_not_counted_as_a_download(cluster):
+    claims = (await cluster.start("ann")).node.mesh.zip_claims
+    with trio.CancelScope() as scope:
+        async with claims.claim(WIDGET):
+            scope.cancel()
+            await trio.sleep_forever()
+    assert not any(claims.outcomes.values())

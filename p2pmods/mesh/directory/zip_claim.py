@@ -244,7 +244,7 @@ class OpenClaims:
         self._record = record
         self._claims: dict[bytes, ClaimDriver] = {}
         self._is_closed = False
-        self.outcomes = dict.fromkeys(OUTCOMES, 0)  # claims that have ended since the start, by outcome
+        self.outcomes = dict.fromkeys(OUTCOMES, 0)  # claims by outcome; a hedge that wins counts as one
 
     async def wait_warmed_up(self) -> None:
         """Wait until the node has had time to discover peers after a start or a network change."""
@@ -277,10 +277,9 @@ class OpenClaims:
             except Exception as error:  # Otherwise, the nursery would wrap it in an exception group.
                 failure = error
             finally:
-                if failure is None and claim.outcome == FAILED:  # A parallel download from the upstream canceled it.
-                    claim.outcome = UPSTREAM_ALONE
+                is_canceled = failure is None and claim.outcome == FAILED
                 claim.leave(is_blameless=isinstance(failure, Unreachable | None))
-                self.outcomes[claim.outcome] += not claim.is_passed_on
+                self.outcomes[claim.outcome] += not (claim.is_passed_on or is_canceled)
                 nursery.cancel_scope.cancel()
                 if self._claims.get(key) is claim:
                     del self._claims[key]
