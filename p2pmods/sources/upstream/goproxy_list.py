@@ -14,7 +14,7 @@ import time
 import zlib
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
@@ -179,13 +179,9 @@ class Upstream:
         return not all(self._client.is_anonymous(step.url) for step in self.steps if step.url is not None)
 
     def _new_clients(self, steps: tuple[ProxyStep, ...]) -> _Clients:
-        return _Clients(
-            steps,
-            PolicyClient(self._client, steps),
-            SumdbAccess(steps, self._get, self.reachability),
-            SumdbAccess(steps, partial(self._get, anonymous=True), self.reachability),
-            SumdbAccess(steps, self._get, self.reachability),
-        )
+        sumdb = partial(SumdbAccess, _without_final_pipe(steps), reachability=self.reachability)
+        anonymous = sumdb(partial(self._get, anonymous=True))
+        return _Clients(steps, PolicyClient(self._client, steps), sumdb(self._get), anonymous, sumdb(self._get))
 
     def _clients_for(self, steps: tuple[ProxyStep, ...]) -> _Clients:
         """Return the clients for `steps`, which the caller has just read."""
@@ -220,7 +216,7 @@ class Upstream:
             kind, path = RESOURCE_KINDS[key.kind], key.url_path
             if by_ranges is not None and step.url is not None and not step.url.startswith("file:"):
                 remote = self._client.remote_zip(
-                    step.url, path, sink, listener, has_fallback=self._has_fallback(step), client_env=client_env
+                    step.url, path, sink, listener, has_fallback=step.fall_through_any, client_env=client_env
                 )
                 if await by_ranges(remote):
                     return await _run_accept(accept, self._source(step))
@@ -481,7 +477,7 @@ class Upstream:
         self, route: Route, url: str, from_proxy: FromProxy[T], from_vcs: FromVcs[T], *, is_public: bool
     ) -> tuple[T, Source]:
         """Like `_walk`, for a `url` that may be a prefix probe and stop earlier; see `prefix_search.py`."""
-        probe, steps = current_probe(url), [step for step in route.steps if step.kind != "off"]
+        probe, steps = current_probe(url), [step for step in _without_final_pipe(route.steps) if step.kind != "off"]
         walk = partial(self._walk, route, from_vcs=from_vcs, is_public=is_public)
         if probe is None or len(steps) < 2:
             return await walk(from_proxy)
@@ -516,8 +512,8 @@ class Upstream:
             return await self._from_vcs(from_vcs)
         failures = StepFailures()
         skipped: Unresponsive | None = None
-        for step in route.steps:
-            may_skip = is_public and skips_silent and self._has_fallback(step) and needs_answer()
+        for step in _without_final_pipe(route.steps):
+            may_skip = is_public and skips_silent and step.fall_through_any and needs_answer()
             try:
                 if step.url is None:
                     return await self._without_proxy(step, from_vcs)
@@ -565,10 +561,6 @@ class Upstream:
             raise
         return result, self._source(None)
 
-    def _has_fallback(self, step: ProxyStep) -> bool:
-        """Return whether another entry is tried after any failure of `step`."""
-        return step.fall_through_any and step not in self._clients.steps[-1:]
-
     def _source(self, step: ProxyStep | None) -> Source:
         """Return the `Source` of a file that just arrived from `step`, or from version control if `step` is None."""
         if step is None:
@@ -609,7 +601,7 @@ class Upstream:
                     sink,
                     listener,
                     anonymous=anonymous,
-                    has_fallback=self._has_fallback(step),
+                    has_fallback=step.fall_through_any,
                     client_env=client_env,
                 )
             except UpstreamRefused as error:
@@ -622,6 +614,13 @@ class Upstream:
             raise UpstreamRefused(step.redacted, "local directories are not read on behalf of peers")
         else:
             await fetch_from_directory(step.redacted, path, kind, sink)
+
+
+def _without_final_pipe(steps: tuple[ProxyStep, ...]) -> tuple[ProxyStep, ...]:
+    """Return equivalent steps in which `fall_through_any` means that another entry follows."""
+    if steps and steps[-1].fall_through_any:
+        return (*steps[:-1], replace(steps[-1], fall_through_any=False))
+    return steps
 
 
 async def _run_accept(accept: Callable[[Source], Awaitable[T]], source: Source) -> T:

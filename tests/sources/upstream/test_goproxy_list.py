@@ -12,6 +12,8 @@ import pytest
 import trio
 
 from p2pmods.base.errors import InvalidVersion, NotFound, Refused, SourceError, Unavailable
+from p2pmods.config.privacy.privacy import Route
+from p2pmods.go.gomod.goproxy import parse_goproxy
 from p2pmods.sources.upstream.errors import UpstreamFailed
 from p2pmods.sources.upstream.file_url import file_path
 from p2pmods.sources.upstream.goproxy_list import UpstreamState
@@ -368,3 +370,13 @@ async def test_gonoproxy_path_is_looked_up_at_the_database_directly(fake: FakeUp
     assert fake.requests == []
     await upstreams.fetch_sumdb("sum.invalid", "lookup/example.com/open/x@v1.0.0")
     assert fake.requests[-1] == "/sumdb/sum.invalid/lookup/example.com/open/x@v1.0.0"
+
+
+@pytest.mark.parametrize("has_next", [False, True])
+async def test_entry_is_retried_only_if_it_is_the_last_in_the_commands_own_list(fake, second, client, has_next):
+    alone, both = f"{fake.url}|", f"{fake.url}|{second.url}"
+    upstreams = upstream(alone if has_next else both, client)
+    own = parse_goproxy(both if has_next else alone)
+    upstreams._privacy.route = lambda _path: Route(upstreams.steps, uses_proxies=True, own=own)
+    fake.fault("/", faults.status(503), times=1)
+    assert await fetch_mod_source(upstreams) == (second.url if has_next else fake.url)
