@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 import shutil
 import subprocess
@@ -9,9 +10,11 @@ import subprocess
 import pytest
 
 from p2pmods.builds.projects import refs, repository_needs
+from p2pmods.builds.projects.commits import MAX_WORKSPACES, CommitReader
 from p2pmods.builds.projects.needs import Needs
 from p2pmods.builds.projects.refs import Ref, worth_keeping
 from p2pmods.builds.projects.registry import BuildSettings
+from p2pmods.builds.projects.repository import Repository
 from p2pmods.go.gocmd.arguments import GoCommand
 from p2pmods.go.gocmd.build_mode import BuildMode
 from simulations.virtual.git_repos import git
@@ -186,3 +189,13 @@ async def test_toolchain_that_a_script_takes_from_a_file_follows_that_file(desk,
     assert (await patches("fetched"), await patches("rest")) == (({5}, {1, 3, 4, 5}) if follows else (set(), set()))
     git(desk.clone, "merge", "-q")
     assert await patches("build") == ({1, 5} if follows else {int(setting[-1])})
+
+
+async def test_members_are_listed_for_a_limited_number_of_workspaces(desk):
+    names = "go.mod", "go.work", "go.work.sum"
+    workspaces = {f"{number}/{name}": "\n" for number in range(MAX_WORKSPACES + 1) for name in names}
+    desk.start({**module(1), **workspaces})
+    reader = CommitReader(Repository.containing(desk.clone), os.environ, timeout=60)
+    tracked = await reader.tracked_modules(output(desk.clone, "rev-parse", "HEAD").strip())
+    counts = [len(item.member_blobs) for item in tracked if item.member_blobs is not None]
+    assert counts == [1] * MAX_WORKSPACES + [0]
