@@ -60,7 +60,6 @@ def build_upstream(context: NodeContext, core: CoreParts) -> UpstreamParts:
         goauth=partial(core.go_settings.get, "GOAUTH"),
         public_peers=core.swarms.may_serve_strangers,
     )
-    needs_token = config.api_token is not None or not config.listen.is_loopback
     # Built even if the node finds no `go` command, because the environment of a `p2pmods run` may have one.
     vcs = VersionControl(
         find_go(environ),
@@ -71,7 +70,7 @@ def build_upstream(context: NodeContext, core: CoreParts) -> UpstreamParts:
         vcs_credentials=config.vcs_credentials,
         environ=environ,
         host_checker=proxy.host_checker,
-        node_url=lambda: f"{context.url}/{core.sessions.own_token}" if needs_token else context.url,
+        node_url=lambda: f"{context.url}/{core.sessions.own_token}" if config.needs_token else context.url,
         clones=Layout(config.data).clones,
         max_clone_bytes=partial(_max_clone_bytes, context),
     )

@@ -9,7 +9,7 @@ from p2pmods.config.state.team_document import read_document
 from p2pmods.config.values.team_patterns import NO_PATTERNS, join_patterns
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.mesh.messages import MAX_ROUTE_PATTERNS, RouteStatus
-from p2pmods.node.control.verdict import direct_patterns, go_report, via_git
+from p2pmods.node.control.verdict import go_report, via_git
 
 if TYPE_CHECKING:
     from p2pmods.node.build_core import NodeContext
@@ -29,5 +29,5 @@ def own_route(context: NodeContext, swarms: Swarms, name: str) -> RouteStatus:
     return RouteStatus(
         uses_node=go["uses_node"] and not go.get("after_proxy"),  # An earlier proxy bypasses the rules.
         via_git=paths if len(paths) <= MAX_ROUTE_PATTERNS else "*",
-        bypasses_rules=rules.may_deny_under(direct_patterns(settings)),
+        bypasses_rules=rules.may_deny_under(settings.downloads().direct_patterns),
     )

@@ -35,6 +35,7 @@ from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.protocol.buildcache import STDLIB, AttestationConflict
 from p2pmods.protocol.wire.codec import evolve
 from p2pmods.store.datadir.layout import Layout
+from p2pmods.store.trust.manifest import ALL_TEAMS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
@@ -247,7 +248,7 @@ class BuildCache:
         """Return the machines that a team has removed, except those that are online as members of another one."""
         teams = [mesh for mesh in self._meshes() if not mesh.policy.is_public]
         members = {node for mesh in teams for node in filter(mesh.policy.access.may_sign, mesh.connected())}
-        return self._signers.removed("") - members
+        return self._signers.removed(ALL_TEAMS) - members
 
     def _count_download(self, node: str) -> None:
         self._downloaded.add(node, 0, files=1)

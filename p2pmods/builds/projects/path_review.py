@@ -24,7 +24,7 @@ from p2pmods.base.system.files import read_regular
 from p2pmods.builds.projects.known_caches import caches_of
 from p2pmods.builds.projects.licenses import is_open_source, unlicensed_in_vendor
 from p2pmods.builds.projects.registry import has_proxy
-from p2pmods.config.values.private_lists import PrivateLists, has_sumdb_mark, orders_of
+from p2pmods.config.values.private_lists import PrivateLists, has_sumdb_mark, narrow, orders_of
 from p2pmods.config.values.proxy_order import ProxyOrder
 from p2pmods.config.values.team_patterns import subtract_patterns
 from p2pmods.go.gocmd.build_scripts import scripted_patterns
@@ -112,7 +112,7 @@ class PathReview:
         """
         known = self._projects.find(directory)
         patterns = [lists.narrowed().no_sumdb for lists in known.settings.private] if known else []
-        patterns.append(_narrowed(scripted_patterns(Path(directory))))
+        patterns.append(narrow(Patterns(scripted_patterns(Path(directory)))))
         if any(patterns):
             is_hidden = self._privacy.private_for_client(private).matches
             named = {path for path in set(paths) if any(item.matches(path) for item in patterns)}
@@ -217,7 +217,7 @@ class PathReview:
         self, projects: Sequence[KnownProject], paths: set[str], copies: _Copies, *, is_confirmed: bool
     ) -> set[str]:
         """Return those of `paths` that these projects of one repository show to be public."""
-        scripted = _narrowed(",".join({project.hints.scripted for project in projects}))
+        scripted = narrow(Patterns(",".join({project.hints.scripted for project in projects})))
         candidates = {path for path in self._without_cloned(paths, copies) if not scripted.matches(path)}
         if not candidates or any(project.is_added and project.is_confirmed for project in projects):
             return candidates
@@ -253,10 +253,6 @@ class PathReview:
 
     def _copies(self, projects: Iterable[KnownProject]) -> _Copies:
         return _Copies(caches_of(projects, self._default_cache))
-
-
-def _narrowed(patterns: str) -> Patterns:
-    return PrivateLists(Patterns(patterns)).narrowed().private
 
 
 class _Copies:

@@ -19,7 +19,7 @@ from p2pmods.go.gocmd.run_go import find_real_go
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.health import Finding, failed, notice
-from p2pmods.node.control.verdict import direct_patterns, shared_patterns
+from p2pmods.node.control.verdict import shared_patterns
 from p2pmods.sources.upstream.errors import AccessDenied, UpstreamNotFound
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ def check_git_hosts(config: Config, report: StatusReport) -> list[Finding]:
     """Return a row for each host from which the project in the current directory gets modules without a proxy."""
     settings = GoSettings(os.environ)
     is_all_direct = [step.kind for step in settings.downloads().proxies] == ["direct"]
-    direct = Patterns("*") if is_all_direct else direct_patterns(settings)
+    direct = Patterns("*") if is_all_direct else settings.downloads().direct_patterns
     shared = shared_patterns(report)
     via_node = shared if is_via_node(settings.get("GONOPROXY")) and report["go"]["uses_node"] else NO_PATTERNS
     if not direct and not via_node:

@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING
 from p2pmods.base.errors import UserError, printable, problem_of
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.doctor.finding import passed, skipped
-from p2pmods.cli.installer.go.goprivate import shared_via_git, team_patterns
+from p2pmods.cli.installer.go.goprivate import team_patterns
 from p2pmods.config.values.team_patterns import subtract_patterns
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.health import Finding, failed
+from p2pmods.node.control.verdict import via_git
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -25,10 +26,10 @@ def check_private_route(data: Path, go: GoReport) -> Iterator[Finding]:
     """Check that `go` is set up for the teams' private modules. Yield nothing if no team shares any."""
     try:
         shared = team_patterns(data)
-        direct = printable(str(shared_via_git(data, os.environ)), 300)
     except UserError as error:
         yield failed("team", problem_of(error), "join your teams again")
         return
+    direct = printable(str(via_git(shared, GoSettings(os.environ))), 300)
     patterns = printable(str(shared), 300)
     if not patterns or go.get("off"):
         return

@@ -7,29 +7,12 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from p2pmods.builds.projects.direct_files import GoRoute, GoRoutes
-from p2pmods.go.gocmd.build_mode import WRAPPER_PROXY, BuildMode, recorded_proxies
-from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.go.gocmd.build_mode import WRAPPER_PROXY, BuildMode
 from p2pmods.node.control.verdict import is_server
 
 if TYPE_CHECKING:
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config import Config
-
-
-def shell_proxies() -> str:
-    """Return the `recorded_proxies` of this shell's GOPROXY variable."""
-    return recorded_proxies(os.environ)
-
-
-def shell_mode() -> BuildMode:
-    """Return a mode with those of this shell's variables that decide the route."""
-    return BuildMode(
-        goprivate=os.environ.get("GOPRIVATE", ""),
-        gonoproxy=os.environ.get("GONOPROXY", ""),
-        goenv=os.environ.get("GOENV", ""),
-        proxies=shell_proxies(),
-        module_cache=GoSettings(os.environ).downloads().module_cache,
-    )
 
 
 def shell_routes(config: Config, node: RunningNode | None) -> GoRoutes:
@@ -43,5 +26,5 @@ def shell_routes(config: Config, node: RunningNode | None) -> GoRoutes:
 
 def shell_route(routes: GoRoutes, *, is_running: bool) -> GoRoute:
     """Return this shell's route as long as the node stays as it is. `go` gets nothing from a stopped one."""
-    mode = shell_mode()
+    mode = BuildMode.of_shell(os.environ)
     return routes.of(mode if is_running or mode.proxies == WRAPPER_PROXY else replace(mode, proxies="off"))

@@ -13,7 +13,6 @@ from p2pmods.config.values.machine_labels import node_label
 from p2pmods.config.values.team_patterns import split_patterns
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.patterns import Patterns
-from p2pmods.node.control.verdict import direct_patterns
 
 if TYPE_CHECKING:
     from p2pmods.base.reports.team import TeamMember, TeamReport
@@ -23,13 +22,14 @@ if TYPE_CHECKING:
 
 def local_rule_hints(config: Config) -> list[str]:
     """Return a hint if this machine's own rules cover paths that `go` gets from Git."""
-    paths = _covered(Rules(config.deny, config.allow), direct_patterns(GoSettings(os.environ)))
+    paths = _covered(Rules(config.deny, config.allow), GoSettings(os.environ).downloads().direct_patterns)
     return [_run_hint(paths, "your rules")] if paths else []
 
 
 def block_hints(path: str) -> list[str]:
     """Return a hint if `go` gets the blocked module `path` from Git."""
-    return [_run_hint(printable(path), "the block")] if direct_patterns(GoSettings(os.environ)).matches(path) else []
+    direct = GoSettings(os.environ).downloads().direct_patterns
+    return [_run_hint(printable(path), "the block")] if direct.matches(path) else []
 
 
 def _run_hint(paths: str, what: str) -> str:

@@ -543,6 +543,11 @@ class Config:
         return self.seed or self.tls_cert is not None or not self.listen.is_loopback
 
     @property
+    def needs_token(self) -> bool:
+        """Whether clients of the module proxy at `listen` must authenticate."""
+        return self.api_token is not None or not self.listen.is_loopback
+
+    @property
     def writes_to_bucket(self) -> bool:
         return self.bucket is not None and (self.seed if self.bucket_write is None else self.bucket_write)
 

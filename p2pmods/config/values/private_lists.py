@@ -60,7 +60,7 @@ class PrivateLists:
 
     def narrowed(self) -> PrivateLists:
         """Return the lists without the patterns that match well-known public modules, such as `*`."""
-        return PrivateLists(_narrowed(self.private), _narrowed(self.no_proxy), _narrowed(self.no_sumdb))
+        return PrivateLists(narrow(self.private), narrow(self.no_proxy), narrow(self.no_sumdb))
 
     def to_json(self) -> dict[str, str]:
         """Return the text of each list, keyed by its setting."""
@@ -83,7 +83,8 @@ SUMDB_OFF_MARK: Final = PrivateLists(no_sumdb=Patterns("GOSUMDB=off"))
 
 
 @lru_cache(maxsize=4096)
-def _narrowed(patterns: Patterns) -> Patterns:
+def narrow(patterns: Patterns) -> Patterns:
+    """Drop the patterns that match well-known public modules."""
     items = f"{patterns.text},{patterns.also}".split(",")
     return Patterns(",".join(item for item in items if item and overbroad_pattern_error(item) is None))
 

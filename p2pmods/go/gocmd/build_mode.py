@@ -66,9 +66,10 @@ class BuildMode:
         modfile = ""
         if files.module_root is not None:
             modfile = os.path.normpath(files.root.absolute()).removeprefix(f"{files.directory}{os.sep}")
-        proxies = recorded_proxies(environ)
+        route = cls.of_shell(environ)
         pin = find_pin(files.directory, environ.get("GOTOOLCHAIN", "")) or ToolchainPin()
-        return cls(
+        return replace(
+            route,
             work=work,
             modfile=modfile,
             mod=files.mod_flag,
@@ -76,13 +77,20 @@ class BuildMode:
             go="" if go is None else go.version,
             platform="" if go is None else f"{go.system}_{go.machine}",
             goroot=goroot,
+            pin_file=pin.file,
+            pin_prefix=pin.prefix,
+            proxies="" if route.proxies == WRAPPER_PROXY else route.proxies,  # The next build may lack the wrapper.
+        )
+
+    @classmethod
+    def of_shell(cls, environ: Mapping[str, str]) -> BuildMode:
+        """Return a mode with only those variables of `environ` that decide the route. Blocks."""
+        return cls(
             goprivate=environ.get("GOPRIVATE", ""),
             gonoproxy=environ.get("GONOPROXY", ""),
             goenv=environ.get("GOENV", ""),
-            pin_file=pin.file,
-            pin_prefix=pin.prefix,
+            proxies=recorded_proxies(environ),
             module_cache=GoSettings(environ).downloads().module_cache,
-            proxies="" if proxies == WRAPPER_PROXY else proxies,  # The next build may not have the wrapper.
         )
 
     def to_json(self) -> dict[str, Any]:

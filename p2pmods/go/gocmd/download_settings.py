@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import MalformedData
 from p2pmods.go.gomod.goproxy import parse_goproxy
-from p2pmods.go.gomod.patterns import Patterns
+from p2pmods.go.gomod.patterns import Patterns, can_match
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -47,6 +47,11 @@ class DownloadSettings:
             sumdb=values.get("GOSUMDB", "").strip(),
             module_cache=values.get("GOMODCACHE", ""),
         )
+
+    @property
+    def direct_patterns(self) -> Patterns:
+        """The paths that `go` requests from no proxy. Unlike `no_proxy`, it is empty for a value such as `none`."""
+        return Patterns(",".join(filter(can_match, self.no_proxy.text.split(","))))
 
     @property
     def uses_node(self) -> bool:

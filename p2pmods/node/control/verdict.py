@@ -25,7 +25,7 @@ from p2pmods.config.values.team_patterns import (
 )
 from p2pmods.config.values.values import Address
 from p2pmods.go.gocmd.download_settings import DownloadSettings
-from p2pmods.go.gomod.patterns import Patterns, can_match
+from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.outage import is_covered, outage_lines
 
 if TYPE_CHECKING:
@@ -69,15 +69,9 @@ def go_status(data: Path, settings: GoSettings, report: StatusReport) -> GoRepor
     return go
 
 
-def direct_patterns(settings: GoSettings) -> Patterns:
-    """Return the paths that `go` requests from no proxy. A value such as `none` stands for no path."""
-    listed = settings.downloads().no_proxy.text
-    return Patterns(",".join(filter(can_match, listed.split(","))))
-
-
 def via_git(private: Patterns, settings: GoSettings) -> Patterns:
     """Return patterns that cover the `private` paths that `go` requests from no proxy."""
-    direct = direct_patterns(settings)
+    direct = settings.downloads().direct_patterns
     nested = intersect_patterns(private, direct)
     crossing = (item for item in split_patterns(private) if overlaps(item, subtract_patterns(direct, private)))
     return join_patterns(nested, *map(Patterns, crossing))

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+ALL_TEAMS: Final = ""  # in place of a module path; see `Signers`
 HEADER: Final = "p2pmods manifest v1"
 _GO_MOD_SUFFIX: Final = "/go.mod"
 
@@ -93,7 +94,7 @@ class Signers:
 
     If `allowed` is empty, every node is trusted. The signature of this node, `local_id`, is enough by itself, because
     it means that this node downloaded the version from its origin. `removed` returns the nodes that have been
-    removed from the team of a module path, which are never trusted for it. Without a path, every team counts.
+    removed from the team of a module path, which are never trusted for it. For ALL_TEAMS, every team counts.
     """
 
     allowed: frozenset[str] = frozenset()
@@ -105,11 +106,11 @@ class Signers:
         """Return the nodes among `nodes` that the settings trust. The caller checks their membership."""
         return frozenset(nodes) & (self.allowed | {self.local_id}) if self.allowed else frozenset(nodes)
 
-    def trusted(self, nodes: Iterable[str], path: str = "") -> frozenset[str]:
+    def trusted(self, nodes: Iterable[str], path: str = ALL_TEAMS) -> frozenset[str]:
         """Return the nodes among `nodes` whose signatures on the module `path` are trusted."""
         return self.listed(nodes) - (self.removed(path) - {self.local_id})
 
-    def is_satisfied_by(self, nodes: Iterable[str], path: str = "") -> bool:
+    def is_satisfied_by(self, nodes: Iterable[str], path: str = ALL_TEAMS) -> bool:
         """Return whether signatures from `nodes` are enough to trust a manifest of the module `path`."""
         nodes = frozenset(nodes)
         return self.local_id in nodes or len(self.trusted(nodes, path)) >= self.required

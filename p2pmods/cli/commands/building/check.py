@@ -42,7 +42,7 @@ from p2pmods.cli.client.settings_and_store import NoStore, data_directory, load_
 from p2pmods.cli.commands.building.projects import record_use
 from p2pmods.cli.go.offline_proxy_server import local_proxy
 from p2pmods.cli.go.package_loader import GoLoader
-from p2pmods.cli.go.shell_route import shell_mode, shell_proxies, shell_route, shell_routes
+from p2pmods.cli.go.shell_route import shell_route, shell_routes
 from p2pmods.cli.options import complete_files, data_option, json_option
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import short_node_id
@@ -57,7 +57,7 @@ from p2pmods.config.settings.rule_warnings import rule_warnings
 from p2pmods.config.state.joined_swarms import read_memberships
 from p2pmods.config.values.machine_labels import read_names, unambiguous_names
 from p2pmods.go.gocmd.arguments import plain_build
-from p2pmods.go.gocmd.build_mode import WRAPPER_PROXY, BuildMode
+from p2pmods.go.gocmd.build_mode import WRAPPER_PROXY, BuildMode, recorded_proxies
 from p2pmods.go.gocmd.project import find_go_files
 from p2pmods.go.gocmd.run_go import find_go
 from p2pmods.go.gocmd.toolchain_selection import toolchain_name
@@ -157,7 +157,7 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
         mode = BuildMode.of(command, files)
         routes = shell_routes(config, find_node(data_dir))
         if not is_ci_job():  # A job builds with `p2pmods run`, which requests private modules too.
-            verdict = _with_direct(verdict, files, routes, replace(mode, proxies=shell_proxies()))
+            verdict = _with_direct(verdict, files, routes, replace(mode, proxies=recorded_proxies(os.environ)))
         if not str(mode) and directory.samefile(files.directory):  # Otherwise the user asks about one build.
             verdict = _with_earlier_builds(verdict, files, routes, mode)
     record_use(directory, data_dir)
@@ -339,7 +339,7 @@ def _with_direct(verdict: BuildVerdict, files: GoFiles, routes: GoRoutes, mode: 
 
 def _other_variables(mode: BuildMode) -> str:
     """Return the variables that give `mode` another route than this shell has, as the user would type them."""
-    shell = shell_mode().route_variables
+    shell = BuildMode.of_shell(os.environ).route_variables
     return " ".join(
         f"{name}={quoted(printable(value, 500))}"
         for name, value in mode.route_variables.items()
@@ -350,7 +350,7 @@ def _other_variables(mode: BuildMode) -> str:
 def _with_earlier_builds(verdict: BuildVerdict, files: GoFiles, routes: GoRoutes, own: BuildMode) -> BuildVerdict:
     """Return the verdict on the first recorded mode other than `own` that fails, or else `verdict`."""
     data = routes.data
-    shell = shell_mode()
+    shell = BuildMode.of_shell(os.environ)
     known = Projects(data, time.time, ProjectLimits()).find(str(files.directory))
     for mode in known.modes if known is not None and verdict.builds and not is_ci_job() else ():
         if mode == own or (used := mode.find_files(files.directory)) is None:

@@ -17,13 +17,13 @@ from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.node_or_disk import NodeTooOld, connect_to_node
 from p2pmods.cli.client.settings_and_store import NoStore, data_directory, load_settings
 from p2pmods.cli.go.current_project import not_kept_lines, project_at
-from p2pmods.cli.go.shell_route import shell_mode, shell_proxies, shell_routes
+from p2pmods.cli.go.shell_route import shell_routes
 from p2pmods.cli.options import complete_files, data_option, has_subcommand, json_option
 from p2pmods.cli.report.projects import project_lines
 from p2pmods.cli.terminal.output import echo, echo_json
 from p2pmods.config.settings.load import load_private
 from p2pmods.go.gocmd.arguments import GoCommand, plain_build
-from p2pmods.go.gocmd.build_mode import BuildMode
+from p2pmods.go.gocmd.build_mode import BuildMode, recorded_proxies
 from p2pmods.go.gocmd.settings import GoSettings
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ def show(data: Path | None, *, as_json: bool) -> None:
     directory = data_directory(data)
     report: ProjectsReport = {"projects": [], "resting": [], "replication": None, "unconfirmed": None}
     with suppress(NoStore), connect_to_node(directory) as node:
-        report = node.get("projects", {"proxies": shell_proxies()})
+        report = node.get("projects", {"proxies": recorded_proxies(os.environ)})
         if "replication" not in report:
             raise NodeTooOld
     if as_json:
@@ -63,7 +63,7 @@ def _uses_node(data: Path) -> bool:
     """Return whether this shell's GOPROXY leads to the stopped node."""
     with suppress(UserError):
         config = load_settings({"data": str(data)}, show_notices=False)
-        return shell_routes(config, None).of(shell_mode()).uses_node
+        return shell_routes(config, None).of(BuildMode.of_shell(os.environ)).uses_node
     return True
 
 

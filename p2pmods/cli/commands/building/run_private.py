@@ -13,7 +13,6 @@ from p2pmods.cli.client.sessions import FILES_PER_REQUEST
 from p2pmods.cli.go.refused_versions import GoModuleCache
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.module import FileKey, FileKind
-from p2pmods.node.control.verdict import direct_patterns
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -25,7 +24,7 @@ if TYPE_CHECKING:
 
 def needs_private_copies(session: ProxySession, project: Project, environ: Mapping[str, str]) -> bool:
     """Return whether the node has a file of the project's go.sum that `go` would otherwise download from Git."""
-    direct = direct_patterns(GoSettings(environ))
+    direct = GoSettings(environ).downloads().direct_patterns
     if not direct:
         return False
     downloads = GoModuleCache(environ).download

@@ -26,7 +26,7 @@ from p2pmods.cli.terminal.output import FailureLine, plural
 from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gomod.module import ModuleVersion, unescape_path, unescape_version
 from p2pmods.go.gomod.paths import is_toolchain, module_path_prefixes
-from p2pmods.go.gomod.patterns import Patterns, can_match
+from p2pmods.go.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -69,8 +69,8 @@ class RefusalGuard:
         self._environ = environ
         self._cache = GoModuleCache(environ)
         self._named = dict(_named_versions(go))
-        no_proxy = environ.get("GONOPROXY") or DownloadSettings.of(go.settings).no_proxy.text
-        patterns = ",".join(filter(can_match, filter(None, no_proxy.split(","))))
+        no_proxy = environ.get("GONOPROXY") or go.settings.get("GONOPROXY", "")
+        patterns = DownloadSettings.of({**go.settings, "GONOPROXY": no_proxy}).direct_patterns.text
         report = ask_refusals(node, [*self._cache.candidates(project), *self._named], patterns=patterns)
         self._refused = by_module(report)
         is_private_target = any(Patterns(patterns).matches(t.partition("@")[0]) for t in go.targets if "@" in t)

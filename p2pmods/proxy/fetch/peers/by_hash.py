@@ -163,7 +163,8 @@ async def receive_by_hash(
             except (PeerError, StoreError, Unavailable):
                 break
             except Refused as error:
-                ban_peer(mesh, error.source, error.reason)
+                log.info("rejected a file from a peer", peer=error.source, reason=error.reason)
+                mesh.bans.ban(error.source)
                 rejected_peers.append(error.source)
     finally:
         if found is None:
@@ -185,9 +186,3 @@ async def download_by_hash(
         if found is None:
             spool.discard()
     return found
-
-
-def ban_peer(mesh: Mesh, node: str, reason: str) -> None:
-    """Log and ban a peer that sent wrong data."""
-    log.info("rejected a file from a peer", peer=node, reason=reason)
-    mesh.bans.ban(node)

@@ -84,7 +84,7 @@ class Contest:
         self._has_been_in_demand()
 
     async def reserve_upstream(self) -> None:
-        """Let no more hedges start, so that the peers' side can use the upstream. Cancel it if one is running."""
+        """Reserve the upstream for the peers' side, or cancel that side if a hedge is already using the upstream."""
         self._is_closed = True
         if self._is_hedging:
             self._peers.cancel()

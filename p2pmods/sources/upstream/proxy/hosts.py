@@ -149,12 +149,12 @@ class AdaptiveConcurrency:
     def has_throttled(self) -> bool:
         return self._changed_at > -math.inf
 
-    def is_serving_others(self, *, since: int) -> bool:
+    def is_serving_others(self, *, since: int, is_first_rejection: bool) -> bool:
         """Return whether the host is sending a body now, or has accepted another request.
 
-        `since` is the earlier value of `accepted` to compare with.
+        `since` is the earlier value of `accepted`. At a first rejection, requests that still await a response count.
         """
-        return self.bodies > 0 or self.accepted > since
+        return self.bodies > 0 or self.accepted > since or (is_first_rejection and self.slots.in_use > 0)
 
     def record_accepted(self, *, now: float) -> None:
         """Record that the host answered a request without throttling it."""

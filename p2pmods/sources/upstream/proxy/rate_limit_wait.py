@@ -85,7 +85,9 @@ class RateLimitWait:
 
     def _next_delay(self, retry_after: float) -> float | None:
         limits = self._limits
-        may_limit_connections = self._serves_others()
+        concurrency = self._request.host.concurrency
+        since, self._accepted = self._accepted, concurrency.accepted
+        may_limit_connections = concurrency.is_serving_others(since=since, is_first_rejection=self._rejections == 1)
         if retry_after > limits.max_rate_limit_delay:
             if not may_limit_connections:
                 return None
@@ -97,11 +99,6 @@ class RateLimitWait:
         backoff = self._backoff * (0.5 + self._random())  # It grows, because some hosts count rejected requests too.
         self._backoff = min(2 * self._backoff, limits.max_rate_limit_delay / 4)
         return min(max(retry_after, backoff), remaining)
-
-    def _serves_others(self) -> bool:
-        concurrency = self._request.host.concurrency
-        since, self._accepted = self._accepted, concurrency.accepted
-        return concurrency.is_serving_others(since=since) or (self._rejections == 1 and concurrency.slots.in_use > 0)
 
     def _deadline(self) -> float:
         """Return when to give up. While the host accepts nothing, the requests of a command share one wait."""

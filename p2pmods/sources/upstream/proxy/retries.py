@@ -43,9 +43,7 @@ class RetrySchedule:
         """
         limits, concurrency = self._limits, self._concurrency
         is_first = is_throttled and self._rejections == 1
-        serves_others = concurrency.is_serving_others(since=self._accepted) or (
-            is_first and concurrency.slots.in_use > 0
-        )
+        serves_others = concurrency.is_serving_others(since=self._accepted, is_first_rejection=is_first)
         if is_throttled and serves_others:
             max_attempts = limits.max_attempts
         elif retryable.delay > limits.max_retry_after:

@@ -175,7 +175,7 @@ class VersionControl:
                     with ExitStack() as stack:
                         newer = await self._newer_go(error, client_env, stack)
                         await self._run(checkout, client_env, arguments, newer)
-            name = VCS_WITH_LOGIN if self._has_login_outside_goprivate(path, client_env) else SOURCE
+            name = VCS_WITH_LOGIN if self._may_be_private_without_pattern(path, client_env) else SOURCE
             source = Source(SourceKind.VCS, name, time.time(), is_unconfirmed=checkout.is_unconfirmed)
             return _open_download(file, ResourceKind[key.kind.name]), source
 
@@ -601,7 +601,7 @@ class VersionControl:
                 checkout.is_tainted = True  # the next request would find the refused content there
                 raise
 
-    def _has_login_outside_goprivate(self, path: str, client_env: ClientEnvironment | None) -> bool:
+    def _may_be_private_without_pattern(self, path: str, client_env: ClientEnvironment | None) -> bool:
         if client_env is None:
             return self._may_use_credentials and not self._host_guard.is_exempt(path)
         return not client_env.applies_to(path)
@@ -612,12 +612,12 @@ class VersionControl:
         output = _parse_json(result.stdout) if result.stdout.strip() else {}
         error = output.get("Error")
         text = error if isinstance(error, str) else result.stderr.decode("utf-8", "replace")
-        has_login = self._may_use_credentials if client_env is None else client_env.applies_to(checkout.path)
+        may_log_in = self._may_use_credentials if client_env is None else client_env.applies_to(checkout.path)
         private = (await self._read_settings(client_env)).get("GOPRIVATE", "")
-        advice = "" if has_login else self._host_guard.login_advice(checkout.path, private)
+        advice = "" if may_log_in else self._host_guard.login_advice(checkout.path, private)
         environ = self._environ if client_env is None else client_env.environ
         failure = classify_error(text, str(checkout.directory), advice, environ)
-        if client_env is not None and has_login and self._host_checker is not None:
+        if client_env is not None and may_log_in and self._host_checker is not None:
             is_healthy = partial(self._host_checker.is_healthy, environ=client_env.environ)
             return await blame_settings(failure, checkout.path, is_healthy)
         return failure
