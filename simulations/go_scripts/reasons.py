@@ -31,6 +31,11 @@ REASONS: Final = (
         "The script deletes a module from the proxy and expects an error, but the node has cached it.",
     ),
     Reason(
+        "mod_sumdb_file_path",
+        ("quote@v1.5.2: unexpected success",),
+        "The script switches to an empty proxy and expects an error, but the node has cached the module.",
+    ),
+    Reason(
         "mod_query_empty",
         ("subpkg: unexpected success",),
         "An invalid response counts as an outage, in which a package of a cached module resolves to that module.",
@@ -44,6 +49,8 @@ REASONS: Final = (
         _STRICT,
     ),
     # Only a message differs.
+    Reason("mod_get_fallback", ("stderr '# get '",), "Wording: `go get -x` logs the node's URL, not the upstream's."),
+    Reason("mod_sumdb_file_path", ("verifying module",), _QUOTED_ERROR, _STRICT),
     Reason("mod_graph", ("stderr 'get '",), _WHOLE_LIST, _DEFAULT),
     Reason("mod_tidy_support_buildx", ("stderr 'get '",), _WHOLE_LIST, _DEFAULT),
     Reason("mod_proxy_invalid", ("invalid response from proxy",), _WHOLE_LIST, _DEFAULT),
