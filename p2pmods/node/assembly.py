@@ -147,8 +147,7 @@ async def _start_background_tasks(parts: NodeParts) -> None:
     await swarms.start()
     await background.start(supervised, "private module withdrawal", swarms.watch_private_patterns)
     await background.start(supervised, "commands", parts.core.sessions.run)
-    await background.start(supervised, "builds", parts.api.build_watcher.run)
-    for name, work in parts.replication.tasks.items():
+    for name, work in (parts.api.tasks | parts.replication.tasks).items():
         background.start_soon(supervised, name, work)
     if parts.sharing.bucket_writer is not None:
         background.start_soon(supervised, "uploads to the bucket", parts.sharing.bucket_writer.run)

@@ -16,8 +16,10 @@ from p2pmods.base.httpd.certificate import ServerCertificate
 from p2pmods.base.httpd.server import Server
 from p2pmods.base.util.addresses import join_host_port
 from p2pmods.builds.projects.direct_files import GoRoutes
+from p2pmods.builds.sessions.build_cache_subscriber import BuildCacheSubscriber
 from p2pmods.builds.sessions.build_watcher import BuildWatcher
 from p2pmods.builds.sessions.outage_count import OutageCount
+from p2pmods.builds.sessions.project_subscriber import record_projects
 from p2pmods.config.settings.docker import HOST_NAME as DOCKER_HOST_NAME
 from p2pmods.config.settings.self_address import SelfAddresses
 from p2pmods.config.state.tokens import tokens_path
@@ -61,7 +63,7 @@ class ApiParts:
     """The result of `build_api`."""
 
     server: HttpServers
-    build_watcher: BuildWatcher
+    tasks: dict[str, Callable[[], Awaitable[None]]]  # the background work that follows builds, by name
     share: Share | None  # the server of `p2pmods share`; None with GOSUMDB=off
 
 
@@ -84,16 +86,15 @@ def build_api(
 
     config, probes = context.config, Probes(scrape, lambda: bool(core.swarms.unknown_policies()))
     own_addresses = SelfAddresses(context.config.listen, context.url)
-    project_limits = context.limits.projects if core.keeps_projects else None
-    build_watcher = BuildWatcher(
-        sharing.build_cache,
-        control.go_sessions,
-        core.privacy,
-        own_addresses,
-        context.environ,
-        core.foreground,
-        project_limits,
-    )
+    watcher = BuildWatcher(own_addresses, context.environ, core.foreground, context.limits.projects.directory_timeout)
+    subscriber = BuildCacheSubscriber(sharing.build_cache, control.go_sessions, core.privacy, context.background)
+    tasks: dict[str, Callable[[], Awaitable[None]]] = {
+        "builds": watcher.run,
+        "build cache": partial(subscriber.run, watcher),
+        "build cache cleanup": sharing.build_cache.clean_up,
+    }
+    if core.keeps_projects:
+        tasks["projects of builds"] = partial(record_projects, watcher, control.go_sessions, context.limits.projects)
     module_proxy = _build_module_proxy(context, core, upstream, ingest, fetch)
     sumdb_api = SumdbApi(sumdb.client, frozenset({sumdb.client.name}), fetch.failures, privacy=core.privacy)
     public_modules = PublicModulesApi(
@@ -125,7 +126,7 @@ def build_api(
         sessions=core.sessions,
         go_sessions=control.go_sessions,
         build_cache=sharing.build_cache,
-        build_watcher=build_watcher,
+        build_cache_subscriber=subscriber,
         dashboard_keys=DashboardKeys(time.monotonic, context.limits.api),
         share=share,
         bulk_fetch=partial(BulkFetch, module_proxy, core.privacy, core.foreground, context.background),
@@ -168,7 +169,7 @@ def build_api(
     announces_drain = config.is_server and not context.has_inherited_sockets
     return ApiParts(
         server=HttpServers(servers["http"][0], https, docker, probes, access_log, announces_drain),
-        build_watcher=build_watcher,
+        tasks=tasks,
         share=share,
     )
 

@@ -1,4 +1,4 @@
-"""Finds running `go` commands that compile, and detects when they finish. Most functions here block."""
+"""Finds running `go` commands that compile or download, and detects when they finish. Most functions here block."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from p2pmods.builds.sessions.client_process import (
 from p2pmods.go.gocmd.arguments import GO_PROGRAM_NAME
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+    from collections.abc import Collection, Iterator, Mapping
 
     from p2pmods.builds.buildcache.gocache import GoCache
     from p2pmods.go.gocmd.arguments import GoCommand
@@ -42,8 +42,8 @@ _MAX_RECENT: Final = 8  # processes that are examined repeatedly, because a shel
 
 
 @dataclass(frozen=True, slots=True)
-class RunningBuild:
-    """A `go` command that compiles and belongs to the node's user.
+class RunningCommand:
+    """A `go` command that belongs to the node's user.
 
     `cache` is the real path of its GOCACHE, or None if that is unknown. `is_local` is False in a container or
     sandbox. The command started after `earliest_start`, in nanoseconds since the epoch.
@@ -67,8 +67,8 @@ class RunningBuild:
             self.cache is not None and untrusted_reason(self.command) is None and any(map(is_stock_toolchain, tools))
         )
 
-    def is_compiling(self) -> bool:
-        """Report whether it still needs its cache. `go run` and `go tool` do not once their program has started."""
+    def is_working(self) -> bool:
+        """Report whether it may still compile or download. `go run` and `go tool` stop when their program starts."""
         if go_executable(self.process) != self.program:  # It has exited, or switched to another toolchain.
             return False
         return self.command.name not in ("run", "tool") or not self._has_started_program(self.process)
@@ -89,86 +89,80 @@ class RunningBuild:
 
 
 class BuildScanner:
-    """Scans the process table and reports each build once. Not thread-safe.
+    """Scans the process table, and reports each command that may compile or download once. Not thread-safe.
 
-    `environ` is used for processes whose environment the operating system hides. With a `timeout`, a command whose
-    directory does not respond within that many seconds is left for a later scan. `counts` selects the commands
-    that are reported as builds.
+    `environ` is used for processes whose environment the operating system hides. A command whose directory does not
+    respond within `timeout` seconds is left for a later scan, and `stuck_since` is then a time before its start.
     """
 
-    def __init__(
-        self, environ: Mapping[str, str], timeout: float | None = None, counts: Callable[[GoCommand], bool] = compiles
-    ) -> None:
-        self._counts = counts
-        self._visitor = None if timeout is None else DirectoryVisitor(timeout)
+    def __init__(self, environ: Mapping[str, str], timeout: float) -> None:
+        self.stuck_since: int | None = None
+        self._visitor = DirectoryVisitor(timeout)
         self._environ = environ
-        self._pids: set[int] = set()
-        self._reported: set[tuple[psutil.Process, Path]] = set()
+        self._pids: set[int] = set()  # those that only a full scan examines again
+        self._inspected: set[tuple[psutil.Process, Path]] = set()
+        self._pids_at_recheck: set[int] = set()
+        self._recent: list[int] = []
 
     def is_current(self) -> bool:
         """Return whether no process has started or exited since the last scan. This is quick enough for any task."""
         return set(psutil.pids()) == self._pids
 
-    def scan(self, *, is_full: bool) -> list[RunningBuild]:
-        """Return the builds that have not been reported yet.
+    def scan(self, *, is_full: bool) -> list[RunningCommand]:
+        """Return the commands that have not been reported yet.
 
         A full scan reads the name of every process. Otherwise only new processes are examined, and the ancestors of
         new compilers and Git processes, since an old process can become `go` by exec.
         """
         pids = set(psutil.pids())
-        candidates, self._pids = pids if is_full else pids - self._pids, pids
-        processes = _go_processes(sorted(candidates, reverse=True), include_tool_parents=not is_full)
-        return self.inspect(processes)
-
-    def inspect(self, processes: Iterable[psutil.Process]) -> list[RunningBuild]:
-        """Return the builds among some `go` processes that have not been reported yet."""
-        self._reported = {(process, program) for process, program in self._reported if process.pid in self._pids}
-        by_pid = {str(process.pid): process for process in processes}
-        found: list[RunningBuild] = []
+        candidates = pids if is_full else pids - self._pids
+        self._inspected = {(process, program) for process, program in self._inspected if process.pid in pids}
+        new = {}
+        for process in _go_processes(sorted(candidates, reverse=True), include_tool_parents=not is_full):
+            program = go_executable(process)
+            if program is not None and (process, program) not in self._inspected and not _is_fork(process):
+                new[str(process.pid)] = process, program
+        results: list[RunningCommand | None] = []
 
         def inspect(pid: str) -> None:
             with suppress(*PROCESS_ERRORS):
-                process = by_pid[pid]
-                program = go_executable(process)
-                if program is not None and (process, program) not in self._reported and not _is_fork(process):
-                    found.extend(filter(None, [_inspect(process, program, self._environ, self._counts)]))
+                results.append(_inspect(*new[pid], self._environ))
 
-        if self._visitor is None:
-            for pid in by_pid:
-                inspect(pid)
-        else:
-            self._visitor.visit_all(by_pid, inspect)
-        builds = found.copy()  # A stuck thread may still add to it.
-        self._reported.update((build.process, build.program) for build in builds)
-        return builds
+        stuck = [new[pid][0] for pid in self._visitor.visit_all(new, inspect) if pid in new]
+        found = list(filter(None, results))
+        self._inspected.update((running.process, running.program) for running in found)
+        self._pids = pids - {process.pid for process in stuck}
+        self.stuck_since = None
+        with suppress(*PROCESS_ERRORS):
+            self.stuck_since = min(map(_earliest_start, stuck), default=None)
+        return [running for running in found if _may_download(running.command)]
 
+    def recheck_recent(self) -> list[psutil.Process]:
+        """Return the recent `go` processes, and include them in the next scan.
 
-class UnwatchedCommands:
-    """Finds the new `go` commands whose temporary directory is not `watched`. It reads only the process table."""
-
-    def __init__(self, watched: Collection[Path]) -> None:
-        self._watched = watched
-        self._pids: set[int] = set()
-        self._recent: list[int] = []
-
-    async def scan(self) -> list[psutil.Process]:
-        """Most calls find no new `go` process, and then need no thread."""
+        An earlier scan may have seen one between its fork and its exec, when it still had its parent's name.
+        """
         pids = set(psutil.pids())
-        self._recent = [*(pid for pid in self._recent[-_MAX_RECENT:] if pid in pids), *sorted(pids - self._pids)]
-        self._pids = pids
+        self._recent = [pid for pid in self._recent if pid in pids][-_MAX_RECENT:]
+        self._recent += sorted(pids - self._pids_at_recheck)
+        self._pids_at_recheck = pids
         processes = list(_go_processes(self._recent, include_tool_parents=False))
-        return await trio.to_thread.run_sync(self._select, processes) if processes else []
+        self._pids -= {process.pid for process in processes}
+        return processes
 
-    def _select(self, processes: list[psutil.Process]) -> list[psutil.Process]:
-        found = []
+    async def has_unwatched_command(self, watched: Collection[Path]) -> bool:
+        """Return whether a new command has a temporary directory outside `watched`. Most calls need no thread."""
+        processes = self.recheck_recent()
+        return bool(processes) and await trio.to_thread.run_sync(self._has_unwatched, processes, watched)
+
+    def _has_unwatched(self, processes: list[psutil.Process], watched: Collection[Path]) -> bool:
+        is_found = False
         for process in processes:
             environ = read_environment(process)
-            if temporary_directory(environ, environ) not in self._watched:
-                if go_executable(process) is None:  # A launcher with that name is examined again after its exec.
-                    continue
-                found.append(process)
-            self._recent.remove(process.pid)
-        return found
+            if go_executable(process) is not None:  # A launcher with that name is examined again after its exec.
+                is_found |= temporary_directory(environ, environ) not in watched
+                self._recent.remove(process.pid)
+        return is_found
 
 
 def caches_in_use(caches: set[GoCache]) -> set[GoCache]:
@@ -181,7 +175,8 @@ def caches_in_use(caches: set[GoCache]) -> set[GoCache]:
                 return caches
             continue
         with suppress(*PROCESS_ERRORS):
-            if (build := _inspect(process, program, {}, compiles)) is not None and build.is_compiling():
+            build = _inspect(process, program, {})
+            if build is not None and compiles(build.command) and build.is_working():
                 busy.add(build.cache)
     return {cache for cache in caches if busy & {None, os.path.realpath(cache.directory)}}
 
@@ -220,25 +215,31 @@ def _go_processes(pids: list[int], *, include_tool_parents: bool) -> Iterator[ps
                 )
 
 
-def _inspect(
-    process: psutil.Process, program: Path, environ: Mapping[str, str], counts: Callable[[GoCommand], bool]
-) -> RunningBuild | None:
-    """Describe a `go` process as a build.
+def _may_download(command: GoCommand) -> bool:
+    return compiles(command) or command.name in ("get", "list") or command.name.startswith(("mod ", "work "))
 
-    Return None if it does not count, has exited, only launches the real `go`, or belongs to another user or to the
-    node itself.
+
+def _earliest_start(process: psutil.Process) -> int:
+    return int((process.create_time() - _CLOCK_ERROR) * 1e9)
+
+
+def _inspect(process: psutil.Process, program: Path, environ: Mapping[str, str]) -> RunningCommand | None:
+    """Describe a `go` process.
+
+    Return None if it has no arguments yet, has exited, only launches the real `go`, or belongs to another user or to
+    the node itself.
     """
     if not _is_same_user(process):
         return None
-    is_local, earliest_start = is_same_user_and_namespace(process), int((process.create_time() - _CLOCK_ERROR) * 1e9)
+    is_local, earliest_start = is_same_user_and_namespace(process), _earliest_start(process)
     has_same_files = sys.platform != "linux" or Path(f"/proc/{process.pid}/root").samefile("/")
     command = read_go_command(process, environ)
-    if command is None or not counts(command) or command.flags.get("f") == RECOMPILE_MARKER:
+    if command is None or not command.name or command.flags.get("f") == RECOMPILE_MARKER:
         return None
     if has_same_files and not find_tools(program, command.settings):  # A launcher; the real `go` is its child.
         return None
     cache = _gocache_path(command) if has_same_files and command.environment is not environ else None
-    return RunningBuild(process, program, command, cache, is_local, earliest_start)
+    return RunningCommand(process, program, command, cache, is_local, earliest_start)
 
 
 def _gocache_path(command: GoCommand) -> str:

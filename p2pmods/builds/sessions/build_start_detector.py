@@ -34,7 +34,8 @@ if TYPE_CHECKING:
 MAX_WATCHED: Final = 16  # temporary directories
 _PREFIX: Final = "go-build"
 _NEW_NAME: Final = 0x100 | 0x80  # IN_CREATE and IN_MOVED_TO
-OPENED: Final = 0x20  # IN_OPEN
+_OPENED: Final = 0x20  # IN_OPEN
+_UNWATCHED: Final = 0x8000  # IN_IGNORED, such as after the directory was deleted
 _KEEP_MASK: Final = 0x20000000  # IN_MASK_ADD
 _EVENT: Final = struct.Struct("iIII")  # struct inotify_event: watch, mask, cookie, length of the name that follows
 _READ_SIZE: Final = 64 << 10
@@ -48,12 +49,13 @@ _POLLS_BEFORE_INOTIFY: Final = 30
 _RECHECK_INTERVAL: Final = 60.0  # seconds; inotify misses changes that another host makes on a network file system
 
 
-class NewWorkDirs(NamedTuple):
-    """Work directories that were created `after` a time, in nanoseconds since the epoch."""
+class Signs(NamedTuple):
+    """The work `directories` and other signs of commands from `after` a time, in nanoseconds since the epoch."""
 
     directories: list[Path]
     after: int
     has_used_clones: bool = False  # whether `go` may have started a version control program in that time
+    has_read_settings: bool = False  # whether any `go` command may have started
 
 
 class PollingWatcher:
@@ -71,6 +73,10 @@ class PollingWatcher:
         self._watched: BoundedDict[Path, tuple[int, set[str], int]] = BoundedDict(MAX_WATCHED)
         self._clones: dict[Path, int] = {}  # with the modification time
 
+    @property
+    def directories(self) -> set[Path]:
+        return set(self._watched)
+
     def watch(self, directory: Path) -> None:
         """Watch a temporary directory. Beyond MAX_WATCHED, drop the one that was passed here least recently."""
         self._watched[directory] = self._watched.get(directory, (0, set(), 0))
@@ -79,14 +85,17 @@ class PollingWatcher:
         """Watch the directory of Go's clones, which need not exist yet. Call this before each `wait`."""
         self._clones.setdefault(directory, 0)
 
-    async def wait(self, timeout: float, *, is_precise: bool = False) -> NewWorkDirs:
+    def watch_settings(self, file: Path | None) -> None:
+        """Do nothing: polling cannot tell that Go's settings were read."""
+
+    async def wait(self, timeout: float, *, is_precise: bool = False) -> Signs:
         """Return the work directories created since the last call, or an empty list after about `timeout` seconds.
 
         With `is_precise`, `InotifyWatcher` narrows down the time of their creation. This class ignores it.
         """
         deadline = trio.current_time() + timeout
         while True:
-            await trio.sleep(min(self._rest, self._interval))
+            await trio.sleep(min(self._rest, self._interval, max(timeout, 0)))
             with trio.move_on_at(deadline):
                 await self._wait_for_change()
             after, self._polled_at = self._polled_at, time.time_ns()
@@ -94,7 +103,7 @@ class PollingWatcher:
             created = await trio.to_thread.run_sync(self._poll)
             has_used_clones = clones != self._clones
             if created or has_used_clones or trio.current_time() >= deadline:
-                return NewWorkDirs(created, after, has_used_clones)
+                return Signs(created, after, has_used_clones)
 
     async def _wait_for_change(self) -> None:
         stamps = [(str(directory), modified) for directory, (modified, *_) in self._watched.items()]
@@ -158,15 +167,16 @@ class InotifyWatcher:
         self._clones_id = -1
         self._missing_name: str | None = None  # the first part of the clones' path that does not exist
         self._has_used_clones = False
+        self._settings: tuple[int, str] | None = None  # the ID of its directory's watch, and the file's name
         self._read_at = time.time_ns()
 
     @property
-    def is_watching(self) -> bool:
-        """Whether any call to `watch` has succeeded. Other programs may have used up the user's watches."""
-        return bool(self._watched)
+    def directories(self) -> set[Path]:
+        """Those for which `watch` has succeeded. Other programs may have used up the user's watches."""
+        return set(self._watched.values())
 
-    def watch(self, directory: Path, events: int = _NEW_NAME) -> None:
-        if (watch_id := self._add_watch(directory, events)) >= 0:
+    def watch(self, directory: Path) -> None:
+        if (watch_id := self._add_watch(directory, _NEW_NAME)) >= 0:
             self._watched.pop(watch_id, None)
             self._watched[watch_id] = directory
         if len(self._watched) > MAX_WATCHED:
@@ -175,7 +185,7 @@ class InotifyWatcher:
 
     def watch_clones(self, directory: Path) -> None:
         previous = self._clones_id
-        self._clones_id = self._add_watch(directory, OPENED)
+        self._clones_id = self._add_watch(directory, _OPENED)
         self._missing_name = None
         while self._clones_id < 0 and directory != directory.parent:
             self._missing_name = directory.name
@@ -186,37 +196,47 @@ class InotifyWatcher:
             if previous not in self._watched:
                 self._libc.inotify_rm_watch(self._descriptor, previous)
 
+    def watch_settings(self, file: Path | None) -> None:
+        if file is not None:
+            self._settings = self._add_watch(file.parent, _OPENED), file.name
+
     def _add_watch(self, directory: Path, events: int) -> int:
         """Return the ID of the directory's watch, or -1 if it cannot be watched."""
         return int(self._libc.inotify_add_watch(self._descriptor, os.fsencode(directory), events | _KEEP_MASK))
 
-    async def wait(self, timeout: float, *, is_precise: bool = False) -> NewWorkDirs:
+    async def wait(self, timeout: float, *, is_precise: bool = False) -> Signs:
         deadline = trio.current_time() + (0 if self._has_used_clones else timeout)
         while True:
             # Events have no timestamps. Only a read that finds none proves that they happened later.
             with trio.move_on_at(min(deadline, trio.current_time() + _READ_INTERVAL) if is_precise else deadline):
                 await trio.lowlevel.wait_readable(self._descriptor)
-            after, self._read_at = self._read_at, time.time_ns()
-            created = self._read()
-            has_used_clones, self._has_used_clones = self._has_used_clones, False
-            if created or has_used_clones or trio.current_time() >= deadline:
-                return NewWorkDirs(created, after, has_used_clones)
+            signs = self._read()
+            has_signs = signs.directories or signs.has_used_clones or signs.has_read_settings
+            if has_signs or trio.current_time() >= deadline:
+                return signs
             if not is_precise:
                 await trio.sleep(_READ_INTERVAL)  # Other programs may be creating many temporary files.
 
-    def _read(self) -> list[Path]:
+    def _read(self) -> Signs:
+        after, self._read_at = self._read_at, time.time_ns()
+        has_used_clones, self._has_used_clones = self._has_used_clones, False
+        has_read_settings = False
         created, offset = [], 0
         with suppress(BlockingIOError):
             events = os.read(self._descriptor, _READ_SIZE)
             while offset < len(events):
-                watch_id, _, _, length = _EVENT.unpack_from(events, offset)
+                watch_id, mask, _, length = _EVENT.unpack_from(events, offset)
                 offset += _EVENT.size + length
                 name = os.fsdecode(events[offset - length : offset].rstrip(b"\0"))
-                if name.startswith(self._prefix) and watch_id in self._watched:
+                if mask & _UNWATCHED:
+                    self._watched.pop(watch_id, None)
+                if mask & _NEW_NAME and name.startswith(self._prefix) and watch_id in self._watched:
                     created.append(self._watched[watch_id] / name)
                 if watch_id == self._clones_id and self._concerns_clones(name):
-                    self._has_used_clones = True
-        return created
+                    has_used_clones = True
+                if (watch_id, name) == self._settings:
+                    has_read_settings = True
+        return Signs(created, after, has_used_clones, has_read_settings)
 
     def _concerns_clones(self, name: str) -> bool:
         if not name:  # The watched directory may have been deleted.
@@ -249,5 +269,5 @@ async def wait_for_file(file: Path, interval: float) -> None:
             await trio.sleep(interval)
         with suppress(OSError), closing(InotifyWatcher(file.name)) as watcher:
             watcher.watch(file.parent)
-            while watcher.is_watching and not is_there():
+            while watcher.directories and not is_there():
                 await watcher.wait(_RECHECK_INTERVAL)

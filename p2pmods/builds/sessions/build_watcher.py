@@ -1,328 +1,204 @@
-"""Watches the user's running builds, to learn of their projects and to connect them to the shared build cache.
+"""Watches the user's `go` commands that compile or download, and reports them to subscribers.
 
-A build that needs no module never connects to the node, so builds are found in the process table instead. So are
-other commands while they get modules from Git. Only a command that uses this node as its proxy adds a project,
-because any other may keep its paths from this node's upstream.
-
-While the shared build cache is on, every build is also recorded in the build history, which decides what the node may
-sign. That needs more precise times, so the watcher then polls more often.
+A build that needs no module never connects to the node, and neither does a command that gets its modules from Git.
+So the watcher waits for a sign of a command, finds it in the process table, and tracks it until its work is done.
 """
 
 from __future__ import annotations
 
-import math
 import os
 import time
-from contextlib import closing, suppress
-from functools import partial
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-import structlog
 import trio
 
-from p2pmods.base.concurrency.supervision import open_tasks, supervised
+from p2pmods.base.concurrency.supervision import open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
-from p2pmods.base.errors import StoreError, UserError, leaf_exceptions
-from p2pmods.builds.buildcache.command_history import Period
-from p2pmods.builds.buildcache.go_build_query import NoCache, NotShared, compiles, describe_build
-from p2pmods.builds.buildcache.service import BuildProcess
-from p2pmods.builds.sessions.build_processes import (
-    BuildScanner,
-    UnwatchedCommands,
-    temporary_directory,
-    wait_for_exit,
-)
-from p2pmods.builds.sessions.build_start_detector import (
-    OPENED,
-    InotifyWatcher,
-    NewWorkDirs,
-    PollingWatcher,
-    open_watcher,
-    wait_for_file,
-)
-from p2pmods.builds.sessions.client_process import is_alive
-from p2pmods.builds.sessions.session import TOKEN_PREFIX
-from p2pmods.config.values.private_lists import lists_from_go_env
-from p2pmods.go.gocmd.arguments import GoCommand
+from p2pmods.builds.buildcache.go_build_query import compiles
+from p2pmods.builds.sessions.build_processes import BuildScanner, temporary_directory, wait_for_exit
+from p2pmods.builds.sessions.build_start_detector import Signs, open_watcher
 from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gocmd.settings import GoSettings, env_file
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Iterator, Mapping
 
     from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.base.concurrency.supervision import Tasks
-    from p2pmods.base.reports.sessions import CompiledCounts
-    from p2pmods.builds.buildcache.go_build_query import Build
-    from p2pmods.builds.buildcache.service import BuildCache
-    from p2pmods.builds.projects.limits import ProjectLimits
-    from p2pmods.builds.sessions.build_processes import RunningBuild
-    from p2pmods.builds.sessions.go_sessions import GoSessions
-    from p2pmods.config.privacy.privacy import Privacy
+    from p2pmods.builds.sessions.build_processes import RunningCommand
+    from p2pmods.builds.sessions.build_start_detector import InotifyWatcher, PollingWatcher
     from p2pmods.config.settings.self_address import SelfAddresses
 
 _START_DELAY: Final = 0.005  # seconds in which a new `go` command applies `-C`, and one such as `go env` exits
 
-log = structlog.get_logger()
+
+@dataclass(eq=False)
+class WatchedCommand:
+    """A command, and what the watcher has seen of it so far."""
+
+    running: RunningCommand
+    downloads: DownloadSettings
+    worked_until: int = 0  # the last time at which it is known to have worked, in nanoseconds since the epoch
+    may_have_used_git: bool = False
+    finished: trio.Event = field(default_factory=trio.Event)
+
+    @property
+    def uses_node(self) -> bool:
+        return self.running.is_local and self.downloads.uses_node
 
 
-class _Directories(NamedTuple):
-    """Where `go` commands show that they are running."""
+class Scan(NamedTuple):
+    """The commands that are working or have just finished. Times are in nanoseconds since the epoch."""
 
-    temporary: tuple[Path, ...]
-    clones: Path
+    commands: list[WatchedCommand]
+    start: int
+    missed_since: int | None  # set if a build that is not listed may have run since then
 
-    def add_to(self, watcher: InotifyWatcher | PollingWatcher) -> None:
-        for directory in self.temporary:
-            watcher.watch(directory)
-        watcher.watch_clones(self.clones)
+
+@dataclass(eq=False)
+class Subscription:
+    """A request for scans. The subscriber may change it during `on_scan`, and the most demanding one applies."""
+
+    on_scan: Callable[[Scan], Awaitable[None]]
+    poll_interval: float  # seconds between checks of a known command
+    scan_interval: float  # seconds between scans without any sign of a command
+    is_precise: bool = False  # whether to spend CPU time on narrowing down `Scan.missed_since`
 
 
 class BuildWatcher:
-    """Watches for `go` commands that compile.
+    """Inspects each command once for all subscribers, and tells `foreground` of the builds that use this node.
 
-    A command uses this node if its GOPROXY lists one of `addresses`. `environ` is the node's own environment. The
-    packages that are downloaded for a command are recorded in `go_sessions`. `project_limits` is None unless the
-    node keeps projects.
+    A command uses this node if its GOPROXY lists one of `addresses`. `environ` is the node's own environment, and
+    `timeout` is that of `BuildScanner`.
     """
 
     def __init__(
-        self,
-        cache: BuildCache,
-        go_sessions: GoSessions,
-        privacy: Privacy,
-        addresses: SelfAddresses,
-        environ: Mapping[str, str],
-        foreground: Foreground,
-        project_limits: ProjectLimits | None,
+        self, addresses: SelfAddresses, environ: Mapping[str, str], foreground: Foreground, timeout: float
     ) -> None:
-        self._project_limits = project_limits
-        self._cache = cache
-        self._go_sessions = go_sessions
-        self._limits = cache.limits
-        self._privacy = privacy
         self._addresses = addresses
         self._environ = environ
-        self._last_busy = trio.current_time()
-        self._tracked = foreground.builds
-        self._clones_used = trio.Event()
+        self._foreground = foreground
+        self._timeout = timeout
+        self._subscriptions: list[Subscription] = []
+        self._commands: list[WatchedCommand] = []
+        self._waiting = trio.CancelScope()
 
-    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Watch for builds until canceled. It does nothing unless projects are kept or packages are shared."""
-        async with open_tasks() as tasks:
-            tasks.start_soon(supervised, "build cache cleanup", self._cache.clean_up)
-            if self._project_limits is not None:
-                tasks.start_soon(supervised, "downloads from Git", self._watch_downloads, tasks, self._project_limits)
-                tasks.start_soon(supervised, "other builds", self._watch_starts, tasks, self._project_limits)
-            task_status.started()
-            while True:
-                async with open_tasks() as unshared:
-                    if self._project_limits is not None and not self._cache.is_on():
-                        unshared.start_soon(supervised, "builds", self._watch_projects, tasks, self._project_limits)
-                    await wait_for_file(self._cache.switch, self._limits.disabled_poll_interval)
-                    unshared.cancel_scope.cancel()
-                await self._watch(tasks)
-                self._cache.request_cleanup()
-
-    def _default_directories(self) -> _Directories:
-        """Return the directories that `go` uses with its saved settings. Blocks."""
-        settings = GoSettings(self._environ)
-        temporary = temporary_directory({}, {}), temporary_directory(settings.current()[0], self._environ)
-        return _Directories(temporary, Path(settings.downloads().module_cache, "cache", "vcs"))
-
-    async def _watch_starts(self, tasks: Tasks, limits: ProjectLimits) -> None:
-        """Record the project of each build that has its own temporary directory. It does nothing without inotify."""
-        await trio.sleep(limits.build_poll_interval)  # The node's start goes first.
-        if (file := env_file(self._environ)) is None:
-            return
-        commands = UnwatchedCommands((await trio.to_thread.run_sync(self._default_directories)).temporary)
-        scanner = BuildScanner(self._environ, limits.directory_timeout)
-        with suppress(OSError), closing(InotifyWatcher(file.name)) as watcher:
-            while True:
-                watcher.watch(file.parent, OPENED)
-                opened, _, _ = await watcher.wait(next_tick(limits.build_scan_interval) - trio.current_time())
-                if not opened:
-                    continue
-                await trio.sleep(_START_DELAY)
-                if processes := await commands.scan():
-                    builds = await trio.to_thread.run_sync(scanner.inspect, processes)
-                    for build in filter(self._adds_project, builds):
-                        tasks.start_soon(self._go_sessions.record_build, build.command, build.program)
-
-    async def _watch_downloads(self, tasks: Tasks, limits: ProjectLimits) -> None:
-        """Record the project of each command that gets modules from Git by itself. Runs until canceled."""
-        scanner = BuildScanner(self._environ, limits.directory_timeout, _may_download)
-        while True:
-            await self._clones_used.wait()
-            self._clones_used = trio.Event()
-            for download in await trio.to_thread.run_sync(partial(scanner.scan, is_full=False)):
-                tasks.start_soon(self._follow_download, download, limits)
-
-    async def _follow_download(self, download: RunningBuild, limits: ProjectLimits) -> None:
-        """Record the command's project, and report when its downloads are over."""
-        if not self._adds_project(download):
-            return
-        if download.command.loads_project:
-            await self._go_sessions.record_build(download.command, download.program)
-        while await trio.to_thread.run_sync(download.is_compiling):
-            if await wait_for_exit(download.process, limits.build_poll_interval):
-                break
-        self._go_sessions.record_download_from_git(download.command)
-
-    async def _watch_projects(self, tasks: Tasks, limits: ProjectLimits) -> None:
-        """Record the project of each new build, and track the build without a history. Runs until canceled."""
-        scanner = BuildScanner(self._environ, limits.directory_timeout)
-        defaults = await trio.to_thread.run_sync(self._default_directories)
-        await trio.sleep(limits.build_poll_interval)  # The node's start goes first.
-        with closing(open_watcher(limits.build_poll_interval)) as watcher:
-            created: list[Path] = []
-            while True:
-                defaults.add_to(watcher)
-                if created or not scanner.is_current():
-                    for build in await trio.to_thread.run_sync(_find_builds, scanner, len(created)):
-                        watcher.watch(temporary_directory(build.command.settings, build.command.environment))
-                        self._start(build, None, tasks)
-                timeout = next_tick(limits.build_scan_interval) - trio.current_time()
-                created, _, has_used_clones = await watcher.wait(timeout)
-                if has_used_clones:
-                    self._clones_used.set()
-
-    async def _watch(self, tasks: Tasks) -> None:
-        """Start a task for each new build, until the shared build cache is turned off."""
-        scanner, was_busy, last_scan = BuildScanner(self._environ), False, time.time_ns()
-        created = NewWorkDirs([], last_scan)
-        defaults = await trio.to_thread.run_sync(self._default_directories)
-        with closing(open_watcher(self._limits.poll_interval)) as watcher:
-            while self._cache.is_on():
-                defaults.add_to(watcher)
-                scan_start = time.time_ns()
-                is_quiet = not was_busy and not created.directories and scanner.is_current()
-                builds, has_missed = (
-                    ([], False) if is_quiet else await trio.to_thread.run_sync(_scan, scanner, created.directories)
-                )
-                now = time.time_ns()
-                is_late = was_busy and now - last_scan > self._limits.max_scan_gap * 1e9
-                if has_missed or is_late:
-                    start = last_scan if is_late else created.after
-                    self._cache.history.add(Period(None, is_ordinary=False, start=start, end=now))
-                last_scan = scan_start
-                for build, is_ordinary in builds:
-                    watcher.watch(temporary_directory(build.command.settings, build.command.environment))
-                    start, end = (scan_start, scan_start) if is_ordinary else (build.earliest_start, math.inf)
-                    self._start(build, Period(build.cache, is_ordinary, start, end), tasks)
-                if trio.current_time() > self._last_busy + self._limits.spot_check_delay:
-                    self._last_busy = trio.current_time()
-                    tasks.start_soon(_log_failures, self._cache.spot_check)
-                was_busy = bool(self._tracked)
-                timeout = self._limits.poll_interval if was_busy else self._limits.scan_interval
-                created = await watcher.wait(timeout, is_precise=was_busy)
-                if created.has_used_clones:
-                    self._clones_used.set()
-
-    def _start(self, build: RunningBuild, period: Period | None, tasks: Tasks) -> None:
-        """Start the tasks for a new build. `period` is its entry for the history, unless packages are not shared."""
-        finished = trio.Event()
-        uses_node = build.is_local and self._settings(build).uses_node
-        if self._project_limits is not None and build.command.tools:  # Its use of a clone may go unnoticed.
-            tasks.start_soon(self._follow_download, build, self._project_limits)
-        elif self._project_limits is not None and self._adds_project(build):
-            tasks.start_soon(self._go_sessions.record_build, build.command, build.program)
-        if period is not None:
-            self._cache.history.add(period)
-        if period is not None or uses_node:
-            self._tracked.add(finished)
-            tasks.start_soon(self._track, build, period, finished)
-        if period is not None and uses_node:
-            tasks.start_soon(_log_failures, self._follow, build, finished)
-
-    def _settings(self, build: RunningBuild) -> DownloadSettings:
-        return DownloadSettings.of(build.command.settings, self._addresses.matches)
-
-    def _adds_project(self, build: RunningBuild) -> bool:
-        settings = self._settings(build)
-        # `p2pmods run` has recorded its project already, and has changed the command's private patterns.
-        is_wrapped = any(f"/{TOKEN_PREFIX}" in step.redacted for step in settings.node_entries)
-        return build.is_local and settings.uses_node and not is_wrapped
-
-    async def _track(self, build: RunningBuild, period: Period | None, finished: trio.Event) -> None:
-        """Extend the build's period, if it has one, while it compiles. Then set `finished`."""
-        is_shared, period = period is not None, period or Period(None, is_ordinary=False, start=0, end=0)
+    @contextmanager
+    def subscribed(self, subscription: Subscription) -> Iterator[None]:
+        """Report all scans during the block. The first one starts at once."""
+        self._subscriptions.append(subscription)
+        self._waiting.cancel()
         try:
-            while self._cache.is_on() == is_shared:
-                self._last_busy = trio.current_time()
-                if await wait_for_exit(build.process, self._limits.poll_interval):
-                    period.end = time.time_ns()
-                    break
-                checked_at = time.time_ns()
-                if not await trio.to_thread.run_sync(build.is_compiling):
-                    break
-                period.end = max(period.end, checked_at)
+            yield
         finally:
-            period.end = min(period.end, time.time_ns())
-            self._tracked.remove(finished)
-            finished.set()
+            self._subscriptions.remove(subscription)
 
-    async def download_packages(self, go: Path, directory: Path, environ: Mapping[str, str]) -> CompiledCounts:
-        """Download the compiled packages that building and testing the project in `directory` needs.
+    async def run(self) -> None:
+        """Watch whenever there is a subscriber, until canceled."""
+        while True:
+            while not self._subscriptions:
+                with self._until_subscription():
+                    await trio.sleep_forever()
+            with closing(open_watcher(self._poll_interval())) as detector:
+                async with open_tasks() as tasks:
+                    await self._watch(detector, tasks)
+                    tasks.cancel_scope.cancel()
 
-        The counts are zero if this build cannot use the shared build cache. Raises UserError or StoreError.
-        """
-        command = await trio.to_thread.run_sync(GoCommand, directory, ["test", "./..."], environ)
+    @contextmanager
+    def _until_subscription(self) -> Iterator[None]:
         try:
-            build = await self._describe(go, command)
-        except NotShared as error:
-            log.warning("cannot use the shared build cache for this build", reason=str(error))
-            return {"taken": 0, "bytes": 0}
-        return await self._cache.fetch_for_build(build)
+            with self._waiting:
+                yield
+        finally:
+            self._waiting = trio.CancelScope()
 
-    async def _follow(self, running: RunningBuild, finished: trio.Event) -> None:
-        """Let the shared build cache download and offer this build's packages while it runs."""
-        build = None
-        while build is None:
-            try:
-                build = await self._describe(running.program, running.command)
-            except (NoCache, NotShared):
-                raise
-            except UserError:  # It may still be downloading its toolchain.
-                with trio.move_on_after(self._limits.attestation_timeout):
-                    await finished.wait()
+    def _poll_interval(self) -> float:
+        return min((subscription.poll_interval for subscription in self._subscriptions), default=self._timeout)
+
+    async def _watch(self, detector: InotifyWatcher | PollingWatcher, tasks: Tasks) -> None:
+        scanner = BuildScanner(self._environ, self._timeout)
+        temporary, clones = await trio.to_thread.run_sync(self._default_directories)
+        settings = env_file(self._environ)
+        signs = Signs([], time.time_ns())
+        while self._subscriptions:
+            detector.watch_clones(clones)
+            detector.watch_settings(settings)
+            for directory in temporary:
+                detector.watch(directory)
+            start = time.time_ns()
+            is_quiet = not signs.directories and not signs.has_used_clones and scanner.is_current()
+            found, missed_since = ([], None) if is_quiet else await trio.to_thread.run_sync(_scan, scanner, signs)
+            for running in found:
+                detector.watch(temporary_directory(running.command.settings, running.command.environment))
+                downloads = DownloadSettings.of(running.command.settings, self._addresses.matches)
+                self._commands.append(WatchedCommand(running, downloads))
+                tasks.start_soon(self._track, self._commands[-1])
+            for watched in self._commands:
+                watched.may_have_used_git |= signs.has_used_clones
+            for subscription in tuple(self._subscriptions):
+                await subscription.on_scan(Scan(self._commands, start, missed_since))
+            signs = await self._wait_for_signs(detector, scanner)
+
+    def _default_directories(self) -> tuple[list[Path], Path]:
+        """Return the temporary directories and the directory of clones for Go's saved settings. Blocks."""
+        settings = GoSettings(self._environ)
+        temporary = [temporary_directory({}, {}), temporary_directory(settings.current()[0], self._environ)]
+        return temporary, Path(settings.downloads().module_cache, "cache", "vcs")
+
+    async def _wait_for_signs(self, detector: InotifyWatcher | PollingWatcher, scanner: BuildScanner) -> Signs:
+        """Wait until a scan is due. An editor starts `go` all the time, so a start alone is rarely a reason."""
+        deadline = min((next_tick(subscription.scan_interval) for subscription in self._subscriptions), default=0)
+        is_precise = any(subscription.is_precise for subscription in self._subscriptions)
+        while trio.current_time() < deadline:
+            signs = None
+            with self._until_subscription():
+                signs = await detector.wait(deadline - trio.current_time(), is_precise=is_precise)
+            if signs is None:
+                break
+            if not signs.has_used_clones:  # That sign may be read after its command has finished.
+                self._commands = [watched for watched in self._commands if not watched.finished.is_set()]
+            if signs.has_read_settings:
+                await trio.sleep(_START_DELAY)
+                if await scanner.has_unwatched_command(detector.directories):
+                    return signs
+            if signs.directories or signs.has_used_clones:
+                return signs
+        return Signs([], time.time_ns())
+
+    async def _track(self, watched: WatchedCommand) -> None:
+        if watched.uses_node and compiles(watched.running.command):
+            self._foreground.builds.add(watched.finished)
+        try:
+            while not await wait_for_exit(watched.running.process, self._poll_interval()):
+                checked_at = time.time_ns()
+                if not await trio.to_thread.run_sync(watched.running.is_working):
                     return
-        record_package = partial(self._go_sessions.record_package, running.process, running.command, finished)
-        await self._cache.follow(
-            build, BuildProcess(running.earliest_start, partial(is_alive, running.process), finished, record_package)
-        )
-
-    async def _describe(self, go: Path, command: GoCommand) -> Build:
-        # Learn the private patterns before any module path is sent to a teammate.
-        if lists := lists_from_go_env(command.settings):
-            await trio.to_thread.run_sync(self._privacy.remember, [lists])
-        return await describe_build(go, command, self._cache.scratch, self._limits)
+                watched.worked_until = checked_at
+            watched.worked_until = time.time_ns()
+        finally:
+            self._foreground.builds.discard(watched.finished)
+            watched.finished.set()
 
 
-def _may_download(command: GoCommand) -> bool:
-    return compiles(command) or command.name in ("get", "list") or command.name.startswith(("mod ", "work "))
+def _scan(scanner: BuildScanner, signs: Signs) -> tuple[list[RunningCommand], int | None]:
+    """Return the new commands and `Scan.missed_since`.
 
-
-def _find_builds(scanner: BuildScanner, expected: int) -> list[RunningBuild]:
-    """Return the new builds. Examine all processes only if the new ones include fewer than `expected`."""
-    builds = scanner.scan(is_full=False)
-    return builds + scanner.scan(is_full=True) if len(builds) < expected else builds
-
-
-def _scan(scanner: BuildScanner, created: Sequence[Path]) -> tuple[list[tuple[RunningBuild, bool]], bool]:
-    """Return the new builds, each with the result of `is_ordinary`, and whether a build may have been missed.
-
-    `created` are the new work directories. Usually each belongs to a new process, so that no full scan is needed. If
-    a directory still exists after a full scan, its command ran during the whole scan and was examined.
+    Usually each new work directory belongs to a new process, so that no full scan is needed. If a directory still
+    exists after a full scan, its command ran during the whole scan and was examined.
     """
-    builds = _find_builds(scanner, len(created))
-    has_missed = len(builds) < len(created) and not all(map(os.path.exists, created))
-    return [(build, build.is_ordinary()) for build in builds], has_missed
 
+    def lacks_builds() -> bool:
+        return sum(compiles(running.command) for running in found) < len(signs.directories)
 
-async def _log_failures(work: Callable[..., Awaitable[None]], *arguments: object) -> None:
-    try:
-        await work(*arguments)
-    except* (UserError, StoreError) as errors:
-        log.warning("cannot use the shared build cache for this build", reason=str(next(leaf_exceptions(errors))))
+    if signs.has_used_clones:
+        scanner.recheck_recent()
+    found = scanner.scan(is_full=False)
+    if lacks_builds():
+        found += scanner.scan(is_full=True)
+    if scanner.stuck_since is not None:
+        return found, min(scanner.stuck_since, signs.after)
+    has_missed = lacks_builds() and not all(map(os.path.exists, signs.directories))
+    return found, signs.after if has_missed else None

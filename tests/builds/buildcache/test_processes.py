@@ -15,7 +15,7 @@ import pytest
 from p2pmods.base.system.files import network_file_system_type
 from p2pmods.builds.sessions.build_processes import BuildScanner, caches_in_use
 from p2pmods.builds.sessions.client_process import find_process_using_token, is_alive, parent_editor
-from tests.polling import wait_until_sync
+from tests.polling import TIMEOUT, wait_until_sync
 
 pytestmark = pytest.mark.posix("fork and exec")
 
@@ -30,7 +30,7 @@ def fake_go(root):
 
 
 def test_build_is_reported_once_and_its_fork_is_not(tmp_path):
-    go, scanner = fake_go(tmp_path), BuildScanner({})
+    go, scanner = fake_go(tmp_path), BuildScanner({}, TIMEOUT)
     (tmp_path / "build").write_text("(echo forked; read line; :); exec cat")
     with subprocess.Popen([go, "build"], cwd=tmp_path, env={"PATH": os.defpath}, **PIPES) as started:
         started.stdout.readline()
@@ -43,22 +43,22 @@ def test_build_is_reported_once_and_its_fork_is_not(tmp_path):
         assert not build.is_ordinary()  # It has no compiler.
         assert new_builds() == []
         started.stdin.write(b"\n")
-        wait_until_sync(lambda: not build.is_compiling())
+        wait_until_sync(lambda: not build.is_working())
         assert started.poll() is None
 
 
 @pytest.mark.parametrize(
-    ("program", "is_compiling"), [("pkg/tool/any_system/compile", True), ("go-build123/b001/exe/server", False)]
+    ("program", "is_working"), [("pkg/tool/any_system/compile", True), ("go-build123/b001/exe/server", False)]
 )
-def test_go_run_has_finished_compiling_once_its_program_runs(tmp_path, program, is_compiling):
+def test_go_run_has_finished_compiling_once_its_program_runs(tmp_path, program, is_working):
     go = fake_go(tmp_path)
     (tmp_path / program).parent.mkdir(parents=True, exist_ok=True)
     shutil.copy(go, tmp_path / program)
     (tmp_path / "run").write_text(f"{program} -c 'echo started; read line'; :")
     with subprocess.Popen([go, "run", "."], cwd=tmp_path, env={"PATH": os.defpath}, **PIPES) as started:
         started.stdout.readline()
-        [build] = [build for build in BuildScanner({}).scan(is_full=True) if build.program == go]
-        assert build.is_compiling() is is_compiling
+        [build] = [build for build in BuildScanner({}, TIMEOUT).scan(is_full=True) if build.program == go]
+        assert build.is_working() is is_working
 
 
 @pytest.mark.parametrize("error", [SystemError, RuntimeError, OSError])
@@ -68,12 +68,12 @@ def test_errors_of_an_exiting_process_do_not_escape(tmp_path, monkeypatch, metho
     (tmp_path / "run").write_text("echo started; read line")
     with subprocess.Popen([go, "run", "."], cwd=tmp_path, env={"PATH": os.defpath}, **PIPES) as started:
         started.stdout.readline()
-        [build] = [build for build in BuildScanner({}).scan(is_full=True) if build.program == go]
+        [build] = [build for build in BuildScanner({}, TIMEOUT).scan(is_full=True) if build.program == go]
         monkeypatch.setattr(psutil, "pids", lambda: [started.pid])
         monkeypatch.setattr(psutil.Process, method, Mock(side_effect=error))
-        assert len(BuildScanner({}).scan(is_full=True)) <= 1
+        assert len(BuildScanner({}, TIMEOUT).scan(is_full=True)) <= 1
         assert caches_in_use(set()) == set()
-        assert build.is_compiling() is (method not in ("exe", "status"))
+        assert build.is_working() is (method not in ("exe", "status"))
         assert parent_editor(build.process) is None
         assert find_process_using_token("a token") is None
 

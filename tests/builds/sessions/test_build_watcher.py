@@ -16,6 +16,7 @@ from p2pmods.builds.sessions import build_processes, build_watcher
 from p2pmods.builds.sessions.build_start_detector import PollingWatcher
 from p2pmods.go.gomod.module import ModuleVersion
 from tests.builds.projects.samples import QUICK, write_files
+from tests.builds.sessions.held_commands import path_with_waiting_git
 from tests.go_commands import go, on_linux, project
 from tests.polling import wait_until
 from tests.world import WIDGET
@@ -103,12 +104,8 @@ async def test_command_that_only_talks_to_git_adds_its_project(world, monkeypatc
     if not has_inotify:
         monkeypatch.setattr(build_watcher, "open_watcher", PollingWatcher)
     world.limits = replace(world.limits, projects=replace(QUICK, build_poll_interval=0.05, build_scan_interval=3600))
-    git = world.directory / "bin" / "git"
-    git.parent.mkdir()
-    git.write_text('#!/bin/sh\nwhile [ ! -e "$DONE" ]; do sleep 0.05; done\nexit 1\n')
-    git.chmod(0o755)
     cache = world.directory / "not" / "created" / "yet"
-    environ = {"PATH": f"{git.parent}:{os.environ['PATH']}", "GOMODCACHE": str(cache)}
+    environ = {"PATH": path_with_waiting_git(world.directory), "GOMODCACHE": str(cache)}
     async with world.node(replicate="own", environ=environ) as node:
         ended = []
         node.node.commands.projects.projects.on_git_download.append(ended.append)

@@ -87,7 +87,7 @@ async def _download_packages(node: NodeServices, request: ControlRequest) -> Com
     directory = Path(request.body.absolute_path("directory"))
     with rejecting_value_errors():
         environ = parse_environ(request.body.get("environ"))
-    return await node.build_watcher.download_packages(go, directory, environ)
+    return await node.build_cache_subscriber.download_packages(go, directory, environ)
 
 
 async def _count_cached(

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.buildcache.service import BuildCache
     from p2pmods.builds.projects.path_review import PathReview
     from p2pmods.builds.projects.registry import Projects
-    from p2pmods.builds.sessions.build_watcher import BuildWatcher
+    from p2pmods.builds.sessions.build_cache_subscriber import BuildCacheSubscriber
     from p2pmods.builds.sessions.go_sessions import GoSessions
     from p2pmods.builds.sessions.session import Access, SessionRegistry
     from p2pmods.config import Config
@@ -45,7 +45,7 @@ class NodeServices:
     sessions: SessionRegistry
     go_sessions: GoSessions
     build_cache: BuildCache
-    build_watcher: BuildWatcher
+    build_cache_subscriber: BuildCacheSubscriber
     dashboard_keys: DashboardKeys
     share: Share | None  # None if the checksum database is disabled
     # Starts a download, given the access, the files to fetch and the files that are already cached.

@@ -1,0 +1,59 @@
+"""Records the projects of the commands that the watcher finds, and their downloads from Git.
+
+Only a command that uses this node as its proxy counts, because any other may keep its paths from the node's upstream.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+from weakref import WeakKeyDictionary, WeakSet
+
+import trio
+
+from p2pmods.base.concurrency.supervision import open_tasks
+from p2pmods.builds.buildcache.go_build_query import compiles
+from p2pmods.builds.sessions.build_watcher import Subscription
+from p2pmods.builds.sessions.session import TOKEN_PREFIX
+
+if TYPE_CHECKING:
+    from p2pmods.builds.projects.limits import ProjectLimits
+    from p2pmods.builds.sessions.build_watcher import BuildWatcher, Scan, WatchedCommand
+    from p2pmods.builds.sessions.go_sessions import GoSessions
+
+
+async def record_projects(watcher: BuildWatcher, go_sessions: GoSessions, limits: ProjectLimits) -> None:
+    """Record each command once, until canceled."""
+    recorded: WeakKeyDictionary[WatchedCommand, trio.Event] = WeakKeyDictionary()
+    downloads: WeakSet[WatchedCommand] = WeakSet()
+
+    async def record_project(watched: WatchedCommand) -> None:
+        if watched.running.command.loads_project:
+            await go_sessions.record_build(watched.running.command, watched.running.program)
+        recorded[watched].set()
+
+    async def record_download(watched: WatchedCommand) -> None:
+        await recorded[watched].wait()
+        await watched.finished.wait()
+        go_sessions.record_download_from_git(watched.running.command)
+
+    async def on_scan(scan: Scan) -> None:
+        for watched in filter(_counts, scan.commands):
+            command = watched.running.command
+            uses_git = watched.may_have_used_git or command.tools  # Nothing else would reveal a tool's modules.
+            if watched not in recorded and (uses_git or compiles(command)):
+                recorded[watched] = trio.Event()
+                tasks.start_soon(record_project, watched)
+            if watched not in downloads and uses_git:
+                downloads.add(watched)
+                tasks.start_soon(record_download, watched)
+
+    await trio.sleep(limits.build_poll_interval)  # The node's start goes first.
+    async with open_tasks() as tasks:
+        with watcher.subscribed(Subscription(on_scan, limits.build_poll_interval, limits.build_scan_interval)):
+            await trio.sleep_forever()
+
+
+def _counts(watched: WatchedCommand) -> bool:
+    # `p2pmods run` has recorded its project already, and has changed the command's private patterns.
+    is_wrapped = any(f"/{TOKEN_PREFIX}" in step.redacted for step in watched.downloads.node_entries)
+    return watched.uses_node and not is_wrapped
