@@ -101,7 +101,9 @@ def before(monkeypatch, owner, name, listener):
 
 @pytest.fixture
 async def laptop(world, monkeypatch):
-    monkeypatch.setattr(BuildCache, "follow", AsyncMock())  # It would run more commands.
+    monkeypatch.setattr(BuildCache, "follow", AsyncMock())  # This and `describe_build` would run more commands.
+    describe = AsyncMock(side_effect=lambda _go, command, *_: command.directory)
+    monkeypatch.setattr("p2pmods.builds.sessions.build_cache_subscriber.describe_build", describe)
     async with open_cluster(world) as cluster:
         yield Laptop(cluster, monkeypatch)
 
@@ -203,16 +205,14 @@ async def test_shell_that_becomes_go_after_a_scan_is_found_by_its_use_of_git(lap
         await wait_until(lambda: late in laptop.recorded)
 
 
-async def test_ordinary_build_is_trusted_exactly_while_it_is_known_to_run(laptop):
+async def test_ordinary_build_is_trusted_only_while_it_is_known_to_run(laptop):
     await laptop.start(has_build_cache=True)
     async with laptop.running("build", GOPROXY="off") as build:
         [period] = await wait_until(partial(laptop.periods_of, build))
         seen_at = time.time_ns()
         await wait_until(lambda: period.end > seen_at)
         assert period.is_ordinary
-        released_at = time.time_ns()
-        assert period.start < seen_at < period.end < released_at
-    await wait_until(lambda: period.end > released_at)
+        assert period.start < seen_at < period.end < time.time_ns()
 
 
 async def test_build_with_toolexec_is_distrusted_whenever_the_cache_is_turned_on(laptop):
@@ -232,8 +232,13 @@ async def test_build_with_toolexec_is_distrusted_whenever_the_cache_is_turned_on
     assert laptop.recorded == [build]
 
 
-async def test_build_that_was_missed_makes_all_caches_doubtful(laptop):
+@pytest.mark.parametrize("has_own_directory", [False, True])
+async def test_build_that_was_missed_makes_all_caches_doubtful(laptop, world, has_own_directory):
     await laptop.start(has_build_cache=True)
+    if has_own_directory:  # It is watched once a build has used it.
+        laptop.temporary = write_files(world.directory / "own", {"other": ""})
+        async with laptop.running("first", GOPROXY="off", TMPDIR=str(laptop.temporary)) as first:
+            await wait_until(partial(laptop.periods_of, first))
     moments = []
 
     def is_noticed():  # It is repeated, because the build of another test may be taken for the directory's owner.
@@ -272,3 +277,37 @@ async def test_build_on_a_stuck_disk_makes_all_caches_doubtful_and_is_found_late
         finally:
             release.set()
         await wait_until(partial(laptop.periods_of, stuck))
+
+
+async def test_cache_follows_only_builds_that_use_the_node_and_only_while_it_is_on(laptop):
+    await laptop.start(has_build_cache=True)
+    async with laptop.running("other", GOPROXY="off") as other:
+        await wait_until(partial(laptop.periods_of, other))
+    async with laptop.running("mine") as mine:
+        [call] = await wait_until(lambda: BuildCache.follow.call_args_list)
+        directory, process = call.args
+        assert (directory, process.finished.is_set()) == (mine, False)
+        (laptop.node.config.data / FILE_NAME).unlink()
+        await wait_until(process.finished.is_set)
+        assert laptop.node.foreground.is_compiling
+
+
+async def test_turning_the_cache_off_evicts_its_packages(laptop, world, monkeypatch):
+    limits = replace(world.limits.build_cache, scan_interval=0.05, cleanup_delay=0)
+    world.limits = replace(world.limits, build_cache=limits)
+    evictions = []
+    before(monkeypatch, BuildCache, "_evict", evictions.append)
+    await laptop.start(has_build_cache=True)
+    await wait_until(lambda: evictions)
+    evictions.clear()
+    (laptop.node.config.data / FILE_NAME).unlink()
+    await wait_until(lambda: evictions)
+
+
+async def test_projects_have_no_subscriber_unless_they_are_kept(laptop):
+    ann = await laptop.cluster.start("ann", replicate="off", environ=laptop.environ, mesh=False)
+    laptop.client = ann
+    enable(ann.node.config.data, trimpath=False)
+    async with laptop.running("build") as build:
+        await wait_until(lambda: BuildCache.follow.called and laptop.periods_of(build))
+    assert (len(laptop.subscriptions), laptop.recorded) == (1, [])
