@@ -14,6 +14,7 @@ from p2pmods.builds.replication.gate import CopyGate
 from p2pmods.builds.replication.keeper import Keeper
 from p2pmods.config.values.values import DiskLimit
 from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.sources.upstream.limits import UpstreamLimits
 from p2pmods.sources.upstream.proxy.pacing import Pacer
 from p2pmods.store.limits import StoreLimits
 from p2pmods.testing.upstream_exchange import send
@@ -242,6 +243,7 @@ async def add_with_unused(world, node, used, go_sum):
     await node.control("POST", "projects", {"action": "add", **described})
 
 
+@pytest.mark.limits(upstream=UpstreamLimits(hedge_delay=3600))  # A hedged request would count as a second download.
 async def test_required_files_never_wait_for_optional_ones(world, cluster):
     world.limits = replace(world.limits, projects=replace(QUICK_RETRIES, max_own_in_flight=1))
     later = world.publish(ModuleVersion(WIDGET.path, "v1.9.0"))
