@@ -11,6 +11,7 @@ import time
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -91,6 +92,7 @@ class Copier:
         self._meshes = meshes
         self._limits = limits
         self._copy_log = FailureLog("failed to copy a module for peers; will retry")
+        self._private_locks: WeakValueDictionary[tuple[FileKey, str], trio.Lock] = WeakValueDictionary()
 
     async def copy_requested(self, copy: QueuedVersion) -> bool:
         """Copy a version from the first swarm that delivers it. Return True if it succeeded or is not wanted."""
@@ -121,7 +123,7 @@ class Copier:
         """Store a file of this machine's projects under its hash, if a team shares it. Return whether it arrived."""
         teams = [mesh for mesh in self._meshes() if mesh.policy.is_team_module(key.module.path)]
         for mesh in teams:  # A team has two meshes while it rotates its secret.
-            if await self._private_modules.copy(mesh, key, h1, self._foreground):
+            if await self._copy_by_hash(mesh, key, h1):
                 return True
         return False
 
@@ -200,7 +202,21 @@ class Copier:
         if (problem := self._disk_limiter.full_reason(need.size)) is not None:
             raise StoreError(problem)
         mark = partial(pinned.mark_expendable, key, need.h1)
-        await self._private_modules.copy(mesh, key, need.h1, self._foreground, max_size, on_stored=mark)
+        await self._copy_by_hash(mesh, key, need.h1, max_size, on_stored=mark)
+
+    async def _copy_by_hash(
+        self,
+        mesh: Mesh,
+        key: FileKey,
+        h1: str,
+        max_size: float = math.inf,
+        on_stored: Callable[[], None] = lambda: None,
+    ) -> bool:
+        """Copy a private file only once, although this machine's projects and a teammate's often both need it."""
+        async with self._private_locks.setdefault((key, h1), trio.Lock()):
+            if self._store.pinned.size(key, h1) is not None:
+                return True
+            return await self._private_modules.copy(mesh, key, h1, self._foreground, max_size, on_stored)
 
     async def _copy_from_any_swarm(self, copy: QueuedVersion) -> None:
         failure = PeerError("", "no peer is online")
