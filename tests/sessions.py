@@ -89,3 +89,12 @@ async def open_session(world, node, *modules):
     """Return the path token of a command whose project uses these modules."""
     body = {"go_sum": sums(world, list(modules)), "build": list(map(str, modules))}
     return (await node.control("POST", "sessions", body))["token"]
+
+
+async def fetch_as_get(node: Client, *modules: ModuleVersion, **request: Any) -> None:
+    """Download these zips as `p2pmods get` does. `request` describes its session."""
+    token = (await node.control("POST", "sessions", {"uses_reserve": True, **request}))["token"]
+    body = {"session": token, "files": [[module.path, module.version, "zip"] for module in modules]}
+    response = await node.http.post("/-/api/v1/fetch", json=body, headers={"Authorization": f"Bearer {node.secret}"})
+    assert response.is_success, response.text
+    await node.control("DELETE", f"sessions/{token}")

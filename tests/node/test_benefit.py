@@ -210,3 +210,21 @@ async def test_a_wrapped_command_counts_although_only_plain_go_has_seen_git_fail
         assert await count_after_run("ordinary") == 0
         repository.rename(world.directory / "gone")
         assert await count_after_run("outage") == 1
+    job = shell | {"CI": "true"}
+    async with world.node(private="github.com/corp", module_cache=f"{app}-cache", environ=job) as node:
+        assert await count_after_run("job") == 1, "A job has not tried plain `go` first, so the host is not asked."
+
+
+@pytest.mark.go
+@pytest.mark.limits(sessions=SessionLimits(session_poll_interval=3600), upstream=UpstreamLimits(retry_delay=0.001))
+@pytest.mark.parametrize("is_offline", [False, True])
+async def test_an_old_answer_counts_as_soon_as_run_ends_unless_the_user_chose_it(world, is_offline):
+    world.publish()
+    async with world.node() as node:
+        await go(node, project(world, [], "first"), f"get {WIDGET.path}@latest")
+    world.upstream.fault("/", upstream_faults.status(502))
+    async with world.node() as node:
+        session = await node.control("POST", "sessions", {"environ": {}, "launcher": True, "offline": is_offline})
+        await go(node, project(world, []), f"list -m {WIDGET.path}@latest", GOPROXY=session["url"])
+        await node.control("DELETE", f"sessions/{session['token']}")
+        assert node.node.store.savings.last_days(1).outage_commands == (0 if is_offline else 1)

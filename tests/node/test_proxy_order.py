@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from contextlib import AsyncExitStack, asynccontextmanager
+from unittest.mock import Mock
 
 import pytest
 
@@ -12,13 +13,17 @@ from p2pmods.config.values.private_lists import decode_lists
 from p2pmods.config.values.proxy_order import OFF, ProxyOrder, followable
 from p2pmods.go.gomod.goproxy import parse_goproxy
 from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.node.own_route import own_route
 from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults
+from simulations.virtual.git_repos import git
 from tests.builds.projects.samples import add_project, project_files, wait_summary, write_files
 from tests.go_commands import go
 from tests.polling import wait_until
+from tests.scripts import require_git
 from tests.seeds import seeds
-from tests.world import WIDGET
+from tests.sessions import fetch_as_get, go_sum
+from tests.world import WIDGET, open_cluster, wait_offered
 
 pytestmark = pytest.mark.slow
 
@@ -152,3 +157,46 @@ def test_two_lists_are_followed_only_as_far_as_they_agree():
 @pytest.mark.parametrize("saved", [[], [1], [["url"]], [["url", 1]], [["url", "ftp://a"]]])
 def test_a_damaged_list_allows_no_download(saved):
     assert decode_lists([[{}, saved]])[0].order.whole == (OFF,)
+
+
+async def test_get_without_the_makefile_follows_the_projects_list(world):
+    lists = {"private": "hidden.example", "no_proxy": "none", "no_sumdb": "hidden.example"}
+    async with proxies(1) as [company], world.node() as node:
+        move(world, world.publish(PAYROLL), [company])
+        shop = await add_project(world, node, PAYROLL, private=[lists], goproxy=f"{company.url},{node.node.url}")
+        await fetch_as_get(node, PAYROLL, project=str(shop), go_sum=go_sum(world, PAYROLL))
+    assert (has_heard(company, PAYROLL), has_heard(world.upstream, PAYROLL)) == (True, False)
+
+
+@pytest.mark.posix("Git")
+@pytest.mark.limits(projects=ProjectLimits(poll_interval=0.05))
+async def test_a_new_project_follows_the_list_of_its_repository(world):
+    require_git()
+    git(world.directory, "init", "shop")
+    async with proxies(1) as [company], world.node(replicate="auto") as node:
+        move(world, world.publish(PAYROLL), [company])
+        await add_project(world, node, goproxy=f"{company.url},{node.node.url}")
+        await add_project(world, node, PAYROLL, name="shop/tools", action="use")
+        await wait_summary(node, lambda summary: summary["ready"] == 2)
+    assert not has_heard(world.upstream, PAYROLL)
+
+
+async def test_check_asks_no_peer_about_a_path_that_an_earlier_proxy_may_have(world):
+    async with open_cluster(world) as cluster:
+        peer = await cluster.start("peer")
+        node = await cluster.start("node", peer)
+        await get(peer, world.publish(), "")
+        await wait_offered(node)
+        for earlier in ("http://127.0.0.1:9,", ""):
+            session = await node.control("POST", "sessions", {"goproxy": earlier + node.node.url})
+            body = {"keys": [[WIDGET.path, WIDGET.version, "zip"]], "session": session["token"]}
+            report = await node.control("POST", "check", body)
+            assert (len(report["peer"]), len(report["nowhere"])) == ((0, 1) if earlier else (1, 0))
+
+
+@pytest.mark.parametrize("earlier", ["", "http://127.0.0.1:9,"])
+def test_a_team_learns_that_an_earlier_proxy_bypasses_its_rules(tmp_path, earlier):
+    url = "http://127.0.0.1:3070"
+    write_files(tmp_path, {"env": f"GOPROXY={earlier}{url}\n"})
+    context = Mock(environ={"GOENV": str(tmp_path / "env")}, url=url, config=Mock(data=tmp_path))
+    assert own_route(context, Mock(team=lambda _name: None), "team").uses_node == (not earlier)

@@ -10,6 +10,7 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.module_cache import ModuleCache
 from p2pmods.store.trust.evidence import Source, SourceKind
 from p2pmods.store.trust.file_verification import admit, check_info
+from tests.builds.projects.samples import add_project
 from tests.go_commands import go, project
 from tests.polling import wait_until
 from tests.store.module_caches import add_file, fill_module_cache
@@ -45,6 +46,14 @@ async def test_the_placeholders_of_an_earlier_release_are_removed(world, cache, 
         await wait_until(lambda: not cache.has(INFO))
         assert (await node.file(WIDGET, "info")).json()["Time"] > "2000"
     assert {key for key, _ in cache.scan()} == {dated, from_proxy}
+
+
+async def test_placeholders_are_removed_from_the_cache_of_a_project_too(world, cache):
+    async with world.node() as node:
+        await add_project(world, node, mode={"module_cache": str(cache.directory)})
+    add_file(cache, INFO, AS_SAVED)
+    async with world.node(module_cache=str(world.directory / "usual")):
+        await wait_until(lambda: not cache.has(INFO))
 
 
 async def test_a_placeholder_in_the_module_cache_is_no_source(world, cache):

@@ -2,27 +2,37 @@
 
 from __future__ import annotations
 
+import os
 import random
 import shutil
+import subprocess
 from dataclasses import replace
 from uuid import uuid4
 
+import psutil
 import pytest
+import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.builds.projects import cache_history
 from p2pmods.builds.projects.limits import ProjectLimits
+from p2pmods.builds.replication import cache_filler
 from p2pmods.builds.replication.cache_filler import CacheFiller
 from p2pmods.config.state import off_record
 from p2pmods.go.gocmd.arguments import GoCommand
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.protocol.identity.key import node_id
+from p2pmods.proxy.maintenance.limits import MaintenanceLimits
 from p2pmods.store.module_cache import ModuleCache
+from simulations.virtual.git_repos import GitHost, git
 from tests.builds.projects.samples import HASH, QUICK, add_project, project_files, write_files
+from tests.builds.replication.releases import WITH_GIT
 from tests.builds.replication.replicas import has, start, wait_kept
+from tests.go_commands import link_to_go
 from tests.mesh.private_modules import LIB, fetch_statuses
 from tests.polling import wait_until
+from tests.scripts import require_git
 from tests.sessions import command, go_sum
 from tests.store.module_caches import add_file, fill_module_cache
 from tests.world import WIDGET, zip_h1
@@ -177,9 +187,9 @@ def clean(cache):
     cache.directory.rename(cache.directory.with_name(f"deleted-{uuid4()}"))
 
 
-def start_alone(cluster, cache):
+def start_alone(cluster, cache, **settings):
     """Start a node that gets its copies from a corporate proxy, which stands in for teammates."""
-    settings = {"no_proxy": "", "no_sumdb": "corp.example", "mesh": False}
+    settings |= {"no_proxy": "", "no_sumdb": "corp.example", "mesh": False}
     return cluster.start("ann", replicate="own", module_cache=str(cache.directory), **settings)
 
 
@@ -319,3 +329,156 @@ async def test_after_a_moved_tag_each_go_sum_gets_its_own_content(world, cluster
             get = await command(node, sums)
             assert (await get(LIB, "zip")).content == content
         await cluster.stop(node)
+
+
+@pytest.fixture
+def wait_idle(world, cluster, monkeypatch):
+    """A function that waits until the only filler sees no reason for a round. Time alone is never one."""
+    world.limits = replace(world.limits, projects=replace(QUICK, poll_interval=0.03, reread_interval=10**9))
+    polls = []
+    read_state, do_round = CacheFiller._state, CacheFiller._do_round
+    monkeypatch.setattr(CacheFiller, "_state", lambda filler: polls.append(None) or read_state(filler))
+    monkeypatch.setattr(CacheFiller, "_do_round", lambda *arguments: polls.clear() or do_round(*arguments))
+
+    async def wait():
+        polls.clear()
+        await wait_until(lambda: len(polls) > 2)
+
+    return wait
+
+
+async def start_with_copies(world, cluster, cache, *modules):
+    """Start a node that has copies of these private versions, and that `go` has never had."""
+    node = await start_alone(cluster, cache, environ=WITH_GIT)
+    await wait_until((node.node.config.data / cache_history.FILE_NAME).exists)
+    for module in modules:
+        world.publish(module, recorded=False)
+    directory = await add_project(world, node, *modules, name="earlier")
+    await wait_until(lambda: all(has(node, module) and has(node, module, "mod") for module in modules))
+    await node.control("POST", "projects", {"action": "remove", "project": str(directory)})
+    return node
+
+
+@pytest.mark.posix("Git")
+async def test_only_the_undisputed_versions_of_the_fetched_upstream_are_added(world, cluster, cache, wait_idle):
+    require_git()
+    moved, unmerged = (ModuleVersion(f"corp.example/{name}", "v1.0.0") for name in ("moved", "unmerged"))
+    node = await start_with_copies(world, cluster, cache, LIB, moved, unmerged)
+    fetched = project_files(world, LIB, moved)
+    fetched["go.sum"] = fetched["go.sum"].replace(zip_h1(moved, world.zips[moved]), HASH)
+    host = GitHost(world.directory)
+    for branch, files in (("main", fetched), ("other", project_files(world, unmerged))):
+        git(host.commit("shop", files), "update-ref", f"refs/remotes/origin/{branch}", "HEAD")
+    directory = await add_project(world, node, mode=via_git(cache))
+    await wait_until(lambda: LIB in zips(cache))
+    write_files(directory, project_files(world, moved))
+    await node.node.commands.projects.follower.check()
+    await wait_idle()
+    assert zips(cache) == {LIB}
+
+
+async def test_each_kind_of_change_causes_a_round(world, cluster, cache, wait_idle):
+    while_off, late, fetched = (ModuleVersion(f"corp.example/{name}", "v1.0.0") for name in "abc")
+    node = await start_with_copies(world, cluster, cache, LIB, while_off)
+    for module in (late, fetched):
+        world.upstream.remove(world.publish(module, recorded=False))
+    await node.control("POST", "pause", {"paused": True})  # The keeper must not link what `go` fetches.
+    await wait_idle()
+    await add_project(world, node, LIB, late, fetched, mode=via_git(cache))
+    await wait_until(lambda: LIB in zips(cache))
+
+    off = node.node.config.data / off_record.FILE_NAME
+    await wait_idle()
+    off.touch()
+    await add_project(world, node, while_off, name="other", mode=via_git(cache))
+    await node.node.commands.projects.follower.check()
+    await wait_idle()
+    off.unlink()
+    await wait_until(lambda: while_off in zips(cache))
+
+    await wait_idle()
+    await fetch_statuses(node, world.publish(late, recorded=False))
+    await wait_until(lambda: late in zips(cache))
+
+    await wait_idle()
+    fill_module_cache(world, cache.directory, fetched)
+    await wait_until(lambda: has(node, fetched))
+
+    await wait_idle()
+    stored = node.node.store.file_rows.get(FileKey(LIB, FileKind.MOD))
+    stored.path.chmod(0o600)
+    stored.path.write_bytes(bytes(stored.size))
+    assert await trio.to_thread.run_sync(node.node.store.find_damaged, [stored])
+    await wait_until(lambda: has(node, LIB, "mod"))
+
+
+async def test_a_build_with_another_cache_does_not_take_the_usual_one_from_its_project(world, cluster, cache):
+    other = ModuleCache(world.directory / "other")
+    other.directory.mkdir()
+    node = await start_alone(cluster, cache)
+    await wait_until((node.node.config.data / cache_history.FILE_NAME).exists)
+    await add_project(world, node, world.publish(LIB, recorded=False), mode=via_git(other))
+    await wait_until(lambda: zips(cache) == zips(other) == {LIB})
+
+
+@pytest.mark.parametrize("obstacle", [None, "merge conflict", "other go.mod", "running clean"])
+async def test_a_version_is_added_only_if_that_is_safe(world, cluster, cache, settle, monkeypatch, obstacle):
+    world.limits = replace(world.limits, projects=replace(QUICK, poll_interval=0.03))
+    node = await start_with_copies(world, cluster, cache, LIB)
+    off = node.node.config.data / off_record.FILE_NAME
+    off.touch()
+    directory = await add_project(world, node, LIB, mode=via_git(cache))
+    mod = FileKey(LIB, FileKind.MOD)
+    await settle()
+    if obstacle == "merge conflict":
+        write_files(directory, {"go.sum": "<<<<<<< HEAD\n"})
+    elif obstacle == "other go.mod":
+        add_file(cache, mod, f"module {LIB.path} // moved\n".encode())
+    monkeypatch.setattr(cache_filler, "is_cleaning_module_cache", lambda: obstacle == "running clean")
+    await settle()
+    off.unlink()
+    await settle()
+    assert zips(cache) == (set() if obstacle else {LIB})
+
+
+async def test_a_clean_in_the_middle_of_a_round_is_not_undone(world, cluster, cache, wait_idle, monkeypatch):
+    node = await start_with_copies(world, cluster, cache, LIB)
+    fill_module_cache(world, cache.directory, world.publish(ModuleVersion("corp.example/old", "v1.0.0")))
+    add = CacheFiller._add
+
+    async def clean_and_add(filler, gap):
+        monkeypatch.setattr(CacheFiller, "_add", add)
+        clean(cache)
+        fill_module_cache(world, cache.directory, world.publish())
+        await add(filler, gap)
+
+    monkeypatch.setattr(CacheFiller, "_add", clean_and_add)
+    await add_project(world, node, LIB, mode=via_git(cache))
+    await wait_until(lambda: WIDGET in zips(cache))
+    await wait_idle()
+    assert zips(cache) == {WIDGET}
+
+
+@pytest.mark.limits(maintenance=MaintenanceLimits(link_interval=0.02, link_checks=1))
+async def test_an_added_zip_shares_its_space_with_the_nodes_copy(world, cluster, cache, wait_idle):
+    node = await start_with_copies(world, cluster, cache, LIB)
+    await wait_idle()
+    await add_project(world, node, LIB, mode=via_git(cache))
+    added = await wait_until(lambda: cache.find(FileKey(LIB, FileKind.ZIP)))
+    await wait_until(lambda: added.stat().st_nlink == 2)
+
+
+@pytest.mark.go
+@pytest.mark.posix("a named pipe")
+@pytest.mark.parametrize("line", ["clean -modcache", "-C . clean", "-C=. clean", "env clean"])
+def test_a_running_clean_is_noticed(tmp_path, monkeypatch, line):
+    os.mkfifo(settings := tmp_path / "env")
+    arguments = [link_to_go(tmp_path / "go"), *line.split()]
+    variables = {"GOENV": str(settings), "HOME": str(tmp_path)}
+    # `go` waits for its settings for as long as the pipe is open.
+    with subprocess.Popen(arguments, env=variables, cwd=tmp_path) as process, settings.open("w"):
+        monkeypatch.setattr(psutil, "pids", lambda: [process.pid])  # Other tests clean too.
+        try:
+            assert cache_filler.is_cleaning_module_cache() == (line != "env clean")
+        finally:
+            process.kill()

@@ -9,6 +9,7 @@ from tests.builds.projects.samples import add_project
 from tests.builds.replication.replicas import start, wait_kept
 from tests.mesh.private_modules import LIB, team_mesh
 from tests.polling import wait_until
+from tests.sessions import fetch_as_get
 from tests.world import WIDGET, zip_h1
 
 pytestmark = pytest.mark.slow
@@ -47,3 +48,12 @@ async def test_a_file_that_a_project_and_the_team_both_want_is_downloaded_once(w
             nursery.start_soon(copier.copy_own_private, need.key, need.h1)
         assert await copier.copy_own_private(need.key, need.h1)  # The keeper's plan may be older than the copy.
     assert bob.node.store.savings.last_days(1).background_peers.bytes == need.size
+
+
+async def test_get_and_the_first_build_replace_only_one_download(world):
+    size = len(world.zips[world.publish()])
+    async with world.node() as node:
+        await fetch_as_get(node, WIDGET)
+        for earlier_builds in range(2):
+            await node.file(WIDGET, "zip")
+            assert (await node.status())["last_30_days"]["saved"]["cache"]["bytes"] == earlier_builds * size

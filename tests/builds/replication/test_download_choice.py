@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 
 import pytest
 
+from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.replication import keeper
-from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from simulations.virtual.git_repos import git
-from tests.builds.projects.samples import make_quick, project_files, write_files
+from tests.builds.projects.samples import HASH, add_project, make_quick, project_files, session_request, write_files
 from tests.builds.replication.releases import WITH_GIT, release
 from tests.builds.replication.replicas import GADGET, has
 from tests.polling import wait_until
@@ -113,3 +115,33 @@ async def test_vendored_modules_are_kept_unless_one_may_be_private(world, plans,
         await use(node, shop, action, private=[dict.fromkeys(("private", "no_proxy", "no_sumdb"), patterns)])
         assert (WIDGET in await settle(node, plans)) == is_kept
         assert (await node.status())["projects"]["ready"] == 1
+
+
+async def test_a_command_adds_no_zip_that_its_build_does_not_read(world):
+    world.limits = replace(world.limits, projects=ProjectLimits(follow_interval=10**9))
+    request = session_request(world.directory / "shop", WIDGET)
+    request["go_sum"] += f"{GADGET.path} {GADGET.version} {HASH}\n"  # from go.work.sum
+    async with world.node(replicate="own") as node:
+        await node.control("POST", "sessions", request)
+        [project] = node.node.commands.projects.projects.all()
+        assert {need.key.module for need in project.needs()} == {WIDGET}
+
+
+async def test_new_needs_are_saved_while_the_node_runs(world):
+    make_quick(world)
+    async with world.node(replicate="own") as node:
+        shop = await add_project(world, node, world.publish())
+        await wait_until(lambda: has(node, WIDGET))
+        write_files(shop, project_files(world, world.publish(GADGET)))
+        saved = node.node.config.data / "projects.json"
+        await wait_until(lambda: saved.exists() and GADGET.path in saved.read_text())
+
+
+async def test_a_lone_node_does_not_download_a_used_zip_again(world, plans):
+    async with world.node(replicate="own") as node:
+        await node.file(world.publish(GADGET), "zip")
+        await node.wait_proven()
+        await wait_until(node.node.commands.projects.used_files.recent)
+        node.node.store.quarantine(FileKey(GADGET, FileKind.ZIP), "lost")
+        await add_project(world, node, world.publish())
+        assert await settle(node, plans) == {WIDGET}

@@ -14,7 +14,6 @@ from p2pmods.builds.replication.gate import CopyGate
 from p2pmods.builds.replication.keeper import Keeper
 from p2pmods.config.values.values import DiskLimit
 from p2pmods.go.gomod.module import ModuleVersion
-from p2pmods.sources.upstream.limits import UpstreamLimits
 from p2pmods.sources.upstream.proxy.pacing import Pacer
 from p2pmods.store.limits import StoreLimits
 from p2pmods.testing.upstream_exchange import send
@@ -22,6 +21,7 @@ from simulations import upstream_faults
 from tests.builds.projects.samples import QUICK, add_project, project_files, wait_summary, write_files
 from tests.builds.replication.replicas import GADGET, has, wait_kept
 from tests.polling import wait_until
+from tests.proxy.limits import NO_HEDGING
 from tests.store.module_caches import fill_module_cache
 from tests.world import WIDGET, noise
 
@@ -243,7 +243,7 @@ async def add_with_unused(world, node, used, go_sum):
     await node.control("POST", "projects", {"action": "add", **described})
 
 
-@pytest.mark.limits(upstream=UpstreamLimits(hedge_delay=3600))  # A hedged request would count as a second download.
+@pytest.mark.limits(upstream=NO_HEDGING)
 async def test_required_files_never_wait_for_optional_ones(world, cluster):
     world.limits = replace(world.limits, projects=replace(QUICK_RETRIES, max_own_in_flight=1))
     later = world.publish(ModuleVersion(WIDGET.path, "v1.9.0"))
@@ -266,13 +266,14 @@ async def test_required_files_never_wait_for_optional_ones(world, cluster):
     assert world.request_count("gadget/@v/v1.0.0.zip") == 1
 
 
-@pytest.mark.parametrize(("has_mesh", "count", "lookups"), [(False, 3, 0), (False, 2, 2), (True, 3, 3)])
-async def test_only_peers_need_the_records_of_a_large_graph(world, cluster, monkeypatch, has_mesh, count, lookups):
+@pytest.mark.parametrize(("reader", "count", "lookups"), [("", 3, 0), ("", 2, 2), ("peer", 3, 3), ("bucket", 3, 3)])
+async def test_only_others_need_the_records_of_a_large_graph(world, cluster, monkeypatch, reader, count, lookups):
     monkeypatch.setattr(large_graphs, "MAX_SMALL_GRAPH", 2)
     monkeypatch.setattr(Pacer, "has_room", False)  # as after the first hundred files
     graph = [world.publish(ModuleVersion(GADGET.path, f"v1.{number}.0")) for number in range(count)]
     lines = project_files(world, *graph)["go.sum"].splitlines(keepends=True)
-    node = await cluster.start("ann", replicate="own", mesh=has_mesh)
+    settings = {"bucket": (world.directory / "bucket").as_uri(), "bucket_write": True} if reader == "bucket" else {}
+    node = await cluster.start("ann", replicate="own", mesh=reader == "peer", **settings)
     await add_with_unused(world, node, world.publish(), "".join(line for line in lines if "/go.mod" in line))
     await wait_kept(node, WIDGET)
     await wait_until(lambda: all(has(node, module, "mod") for module in graph))

@@ -18,6 +18,7 @@ from p2pmods.node import build_ingest, build_replication
 from p2pmods.protocol.replication.messages import ConfirmKept
 from p2pmods.protocol.replication.needs import Need
 from p2pmods.proxy.maintenance.upstream_probes import UpstreamProbes
+from p2pmods.store.deletion_rule import Demand, Worth
 from simulations.virtual.git_repos import git
 from tests.builds.projects.samples import add_project, project_files, wait_summary, write_files
 from tests.builds.replication.releases import WITH_GIT, release
@@ -99,6 +100,7 @@ async def test_version_is_released_when_its_author_returns_and_moves_on(world, c
     write_files(shop, project_files(world, NEW_LIB))
     await wait_until(lambda: protected(bob) == protected(cy) == {NEW_LIB})
     assert has_copy(bob, LIB)
+    assert bob.node.commands.projects.last_copies.interest({}).worth(str(LIB_ZIP)) is Worth.MOVED_ON
 
 
 async def test_hidden_project_stays_protected_but_is_not_passed_on(world, cluster, days):
@@ -270,3 +272,47 @@ def test_files_of_many_members_fit_in_a_bounded_number_of_sets(monkeypatch):
     sets = team_needs.sets_to_pass_on(needs).values()
     assert sorted(len(item.needs) for item in sets) == [1] * 16 + [34, 50]
     assert {need for item in sets for need in item.needs} == set().union(*needs.values())
+
+
+async def test_a_copy_counts_as_the_last_while_its_other_holder_is_offline(world, cluster):
+    async def only_here():
+        return (await bob.control("GET", "last-copies"))["versions"]
+
+    ann = await start(cluster, "ann")
+    await add_project(world, ann, world.publish(LIB, recorded=False))
+    bob = await start(cluster, "bob", ann)
+    await wait_copies(ann, 2)
+    assert await only_here() == []
+    await cluster.stop(ann)
+    assert await wait_until(only_here) == [str(LIB)]
+    await cluster.stop(bob)
+    bob = await cluster.start("bob", environ={"CI": "true"})  # It exchanges no catalogs, and reads the saved ones.
+    assert (await bob.control("GET", "last-copies"))["unconfirmed"] == 1
+
+
+@pytest.mark.parametrize("demand", [Demand.USED, Demand.KEPT_FOR_TEAM])
+async def test_eviction_knows_what_commands_have_used_and_what_the_team_needs(world, cluster, monkeypatch, demand):
+    monkeypatch.setattr(build_ingest, "DiskLimiter", limiter := Mock(wraps=build_ingest.DiskLimiter))
+    world.publish()
+    if demand is Demand.USED:
+        alone = await cluster.start("ann", replicate="own", mesh=False)
+        await alone.file(WIDGET, "zip")
+    else:
+        ann = await start(cluster, "ann")
+        await add_project(world, ann, WIDGET)
+        await start(cluster, "bob", ann)
+    interest = limiter.call_args.kwargs["interest"]
+    await wait_until(lambda: interest().demand.get(f"{WIDGET}.zip") is demand)
+
+
+async def test_eviction_downloads_nothing_on_a_metered_network(world, cluster):
+    settings = {"replicate": "own", "no_proxy": "", "no_sumdb": "corp.example", "mesh": False}
+    ann = await cluster.start("ann", **settings)
+    await add_project(world, ann, world.publish(LIB, noise(100_000), recorded=False))
+    await wait_until(lambda: has_copy(ann, LIB))
+    await cluster.stop(ann)
+    requests = world.request_count(".zip")
+    evict_quickly(world)
+    ann = await cluster.start("ann", disk_limit=DiskLimit(50_000, None), metered=True, **settings)
+    await wait_summary(ann, lambda summary: summary["replication"]["last_copy_bytes"])
+    assert (has_copy(ann, LIB), world.request_count(".zip")) == (True, requests)

@@ -12,6 +12,7 @@ from tests.builds.projects.samples import add_project, project_files, wait_summa
 from tests.builds.replication.replicas import GADGET, has, wait_kept
 from tests.go_commands import go, project
 from tests.polling import wait_until
+from tests.sessions import fetch_as_get, go_sum
 from tests.store.module_caches import fill_module_cache
 from tests.world import WIDGET
 
@@ -22,6 +23,7 @@ WELL_KNOWN = ModuleVersion("golang.org/x/text", "v0.1.0")  # The keeper requests
 MIT = "Permission is hereby granted, free of charge"
 CLONE = {"cache/vcs/1.info": f"git3:https://{SECRET.path}", "cache/vcs/1/objects/pack/1": ""}
 LICENSED = {f"{SECRET}/LICENSE": MIT}
+NOT_IN_SUMDB = {"private": "corp.example", "no_proxy": "none", "no_sumdb": "corp.example"}
 
 
 async def start_warm(world, cluster, extra_files):
@@ -117,3 +119,47 @@ async def test_first_private_module_of_a_confirmed_project_is_withheld(world, cl
     write_files(shop, project_files(world, *map(world.publish, (SECRET, GADGET))))
     await wait_kept(node, GADGET)
     assert (world.request_count(SECRET.path), (await node.status())["projects"]["withheld"]) == (0, 1)
+
+
+async def test_only_a_download_shows_that_a_path_is_public(world, cluster):
+    node = await cluster.start("ann", replicate="own", mesh=False)
+    shop = await add_project(world, node, world.publish(SECRET, recorded=False), action="use")
+    await wait_summary(node, lambda summary: summary["withheld"])
+    offline = await node.control("POST", "sessions", {"offline": True})
+    for prefix, kind in (("/cached-only", "zip"), (f"/{offline['token']}", "zip"), ("", "info")):
+        await node.get(f"{prefix}/{SECRET.path}/@v/{SECRET.version}.{kind}")
+    await fetch_as_get(node, SECRET, offline=True, project=str(shop), go_sum=go_sum(world, SECRET))
+    assert node.node.commands.privacy.is_doubtful(SECRET.path)
+    await fetch_as_get(node, SECRET)
+    await wait_kept(node, SECRET)
+
+
+async def test_get_confirms_the_settings_for_later_commits(world, cluster):
+    node = await cluster.start("ann", replicate="own", mesh=False)
+    shop = write_files(world.directory / "shop", project_files(world, world.publish()))
+    await fetch_as_get(node, WIDGET, project=str(shop), go_sum=go_sum(world))
+    write_files(shop, project_files(world, WIDGET, world.publish(GADGET)))
+    await wait_kept(node, GADGET)
+
+
+@pytest.mark.parametrize("source", ["a Makefile", "an earlier command"])
+async def test_get_respects_the_projects_pattern_for_a_module_of_another_commit(world, source):
+    async with world.node() as node:
+        if source == "a Makefile":
+            shop = await add_project(world, node, world.publish())
+            write_files(shop, {"Makefile": "export GOPRIVATE=corp.example\n"})
+        else:
+            shop = await add_project(world, node, world.publish(), private=[NOT_IN_SUMDB])
+        await fetch_as_get(node, WIDGET, world.publish(SECRET), project=str(shop), go_sum=go_sum(world))
+        await node.wait_proven()
+    assert [bool(world.request_count(f"lookup/{module}")) for module in (WIDGET, SECRET)] == [True, False]
+
+
+async def test_path_that_only_gonoproxy_matches_is_not_looked_up(world, cluster):
+    cache = fill_module_cache(world, world.directory / "cache", world.publish(SECRET))
+    settings = {"no_proxy": "corp.example", "no_sumdb": "", "mesh": False}
+    node = await cluster.start("ann", replicate="own", module_cache=str(cache), **settings)
+    await add_project(world, node, SECRET, action="use")
+    await wait_until(lambda: has(node, SECRET))
+    await node.wait_proven()
+    assert world.request_count(SECRET.path) == 0

@@ -11,12 +11,14 @@ from dataclasses import replace
 import pytest
 import trio
 
+from p2pmods.builds.replication import vanished_check
 from p2pmods.builds.replication.vanished_check import DAY, HOUR, VanishedCheck
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults as faults
 from tests.builds.projects.samples import add_project
 from tests.builds.replication.replicas import GADGET, start, wait_kept
+from tests.mesh.private_modules import fetch_statuses
 from tests.polling import wait_until
 from tests.world import WIDGET
 
@@ -224,3 +226,24 @@ async def test_a_copy_is_probed_at_once_only_if_a_teammate_passes_it_on_as_vanis
     await calendar.advance(0)
     version = (await cat.why(WIDGET))["vanished"]
     assert (version["copies"], version["here"], version["projects"]) == (2, True, [])
+
+
+async def test_a_node_finds_out_by_itself_that_a_new_project_needs_a_vanished_version(world, cluster, monkeypatch):
+    quick = replace(
+        world.limits.policy, schedule_poll_interval=0.05, scheduled_probe_interval=0, confirmation_delay=0
+    )
+    world.limits = replace(world.limits, policy=quick)
+    monkeypatch.setattr(vanished_check, "PAUSE_FACTOR", 0)
+    planned_at, make_plan = [], VanishedCheck._make_plan
+    monkeypatch.setattr(VanishedCheck, "_make_plan", lambda check: planned_at.append(time.time()) or make_plan(check))
+    node = await cluster.start("ann", replicate="own", mesh=False)
+    for module in (WIDGET, GADGET):
+        await fetch_statuses(node, world.publish(module))
+    await node.wait_proven()
+    world.upstream.remove(WIDGET)
+    real_time = time.time
+    monkeypatch.setattr(time, "time", lambda: real_time() + 15 * DAY)
+    await wait_until(lambda: planned_at and planned_at[-1] > real_time())
+    await add_project(world, node, WIDGET, GADGET)
+    await wait_until(node.node.store.vanished.names)
+    assert [bool((await node.why(module))["vanished"]) for module in (WIDGET, GADGET)] == [True, False]

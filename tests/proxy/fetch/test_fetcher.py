@@ -13,7 +13,7 @@ from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.proxy.ingest.fetch_result import CachedOnlyMiss, FailureVerdict, FetchFailed
 from p2pmods.testing.upstream_exchange import UpstreamExchange, send
 from simulations import upstream_faults as faults
-from tests.proxy.limits import QUICK_RETRIES
+from tests.proxy.limits import NO_HEDGING, QUICK_RETRIES
 from tests.world import WIDGET, World, quick_zip
 
 if TYPE_CHECKING:
@@ -63,6 +63,7 @@ async def test_64_concurrent_requests_for_a_zip_cause_one_upstream_request(world
     assert world.request_count("v1.0.0.zip") == 1
 
 
+@pytest.mark.limits(upstream=NO_HEDGING)
 async def test_download_continues_when_its_client_disconnects(world: World) -> None:
     world.publish()
     released = trio.Event()

@@ -27,7 +27,7 @@ from p2pmods.sources.upstream.limits import UpstreamLimits
 from p2pmods.testing.upstream_exchange import send
 from simulations import upstream_faults as faults
 from tests.polling import wait_until
-from tests.proxy.limits import QUICK_RETRIES
+from tests.proxy.limits import NO_HEDGING, QUICK_RETRIES
 from tests.sessions import MODULES, Command, sums
 from tests.store.samples import verified
 from tests.unresponsive_host import on_linux, unresponsive_listener, url_of
@@ -95,6 +95,7 @@ async def test_rate_limited_prefetches_do_not_fail_the_build(world: World) -> No
         assert {await command.get(module, "mod") for module in modules} == {200}
 
 
+@pytest.mark.limits(upstream=NO_HEDGING)
 async def test_prefetching_stops_when_the_command_ends(world: World) -> None:
     modules = [world.publish(module) for module in MODULES[:150]]
     async with world.node() as node:

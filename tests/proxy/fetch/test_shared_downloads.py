@@ -13,6 +13,7 @@ from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.testing.upstream_exchange import send
 from tests.polling import wait_until
 from tests.proxy.fetch.malware import WIDGET_PREFIX
+from tests.proxy.limits import NO_HEDGING
 from tests.sessions import open_session
 from tests.world import WIDGET
 
@@ -20,6 +21,7 @@ from tests.world import WIDGET
 @pytest.mark.usefixtures("no_prefetch")
 @pytest.mark.parametrize("go_sum_first", [True, False])
 @pytest.mark.parametrize("has_mesh", [True, False])
+@pytest.mark.limits(upstream=NO_HEDGING)
 async def test_clients_with_and_without_a_go_sum_line_share_one_download(world, monkeypatch, go_sum_first, has_mesh):
     world.publish()
     release, bodies, searches = trio.Event(), [], []
@@ -54,6 +56,7 @@ async def test_clients_with_and_without_a_go_sum_line_share_one_download(world, 
 
 
 @pytest.mark.parametrize("peer_first", [True, False])
+@pytest.mark.limits(upstream=NO_HEDGING)
 async def test_home_downloads_a_go_mod_once_for_a_peer_and_for_its_own_prefetch(world, monkeypatch, peer_first):
     world.publish()
     key, release, fetchers, bodies = FileKey(WIDGET, FileKind.MOD), trio.Event(), [], []

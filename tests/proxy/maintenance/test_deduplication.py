@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import shutil
+from unittest.mock import Mock
 
 import pytest
 import trio
 
+from p2pmods.builds.projects.limits import ProjectLimits
+from p2pmods.go.gocmd.arguments import GoCommand
+from p2pmods.proxy.maintenance import deduplication
 from p2pmods.proxy.maintenance.deduplication import Deduplicator
 from p2pmods.proxy.maintenance.limits import MaintenanceLimits
 from p2pmods.store.module_cache import ModuleCache
@@ -64,3 +68,36 @@ async def test_zip_is_shared_with_the_cache_of_a_command_that_has_no_project(wor
         [saved] = fill_module_cache(world, other).rglob("*.zip")
         await client.control("DELETE", f"sessions/{session['token']}")
         await wait_until(lambda: saved.stat().st_nlink == 2)
+
+
+@pytest.mark.slow
+@pytest.mark.limits(maintenance=QUICK, projects=ProjectLimits(quiet_duration=0))
+@pytest.mark.parametrize("event", ["a command with another cache", "a download from Git"])
+async def test_zip_that_go_got_elsewhere_is_shared_between_builds_until_it_vanishes(world, monkeypatch, event):
+    monkeypatch.setattr(deduplication, "next_tick", ticks := Mock(wraps=deduplication.next_tick))
+
+    async def wait_checked():
+        ticks.reset_mock()
+        await wait_until(lambda: ticks.call_count > 2)
+
+    default = world.directory / "default"
+    cache = default if event == "a download from Git" else world.directory / "other"
+    async with world.node(module_cache=str(default)) as client:
+        await client.file(world.publish(), "zip")
+        await client.wait_proven()
+        await wait_checked()
+        [saved] = fill_module_cache(world, cache).rglob("*.zip")
+        foreground = client.node.foreground
+        with foreground:
+            if cache == default:
+                client.node.commands.projects.projects.on_git_download.notify(GoCommand(cache, ["get"], {}))
+            else:
+                session = await client.control("POST", "sessions", {"environ": {"GOMODCACHE": str(cache)}})
+                await client.control("DELETE", f"sessions/{session['token']}")
+            monkeypatch.setattr(foreground, "_is_overdue", polls := Mock(return_value=False))
+            await wait_until(lambda: polls.call_count > 2)
+            assert saved.stat().st_nlink == 1
+        await wait_until(lambda: saved.stat().st_nlink == 2)
+        await wait_checked()
+        client.node.store.vanished.add([f"{WIDGET}.zip"])
+        await wait_until(lambda: saved.stat().st_nlink == 1)

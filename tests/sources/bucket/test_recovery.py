@@ -17,6 +17,9 @@ from p2pmods.store.files.manifests import manifest_name
 from p2pmods.store.trust.evidence import Pin, Source, SourceKind
 from p2pmods.store.trust.file_verification import ExpectedHash, admit, check_mod, check_zip
 from p2pmods.store.trust.manifest import Manifest, sign_manifest
+from tests.builds.projects.samples import add_project
+from tests.builds.replication.replicas import evict_quickly, has_copy
+from tests.mesh import private_modules
 from tests.mesh.team.administration import create, join, remove, start, wait_whole
 from tests.mesh.team.rotation import team_mesh
 from tests.polling import wait_until
@@ -235,3 +238,36 @@ async def test_eviction_takes_no_unsigned_version_from_clients_without_a_go_sum(
             assert await confirm([(ZIP, file.h1)])
             assert store.pinned.discard(file, "the bucket has it")
             assert (await client.file(SECRET, "zip")).content == world.zips[SECRET]
+
+
+async def test_verify_reads_the_copies_of_teammates_too(world):
+    async with world.node(**PRIVATE) as node:
+        stored = node.node.store.pinned.find(ZIP, pin(world, node))
+        assert await node.control("POST", "verify", {"all": True}) == {"checked": 2, "bad": []}
+        stored.path.chmod(0o600)
+        stored.path.write_bytes(bytes(stored.size))
+        await node.control("POST", "verify", {"all": True})
+        assert not stored.path.exists()
+
+
+async def test_a_needed_last_copy_makes_room_once_the_bucket_has_it(world):
+    async with private_node(world, "seed", bucket_write=True) as seed:
+        pin(world, seed, text=noise(100_000))
+        await add_project(world, seed, SECRET)
+        await wait_drained(seed)
+    evict_quickly(world)
+    async with private_node(world, "seed", bucket_write=True, disk_limit=DiskLimit(50_000, None)) as seed:
+        await wait_until(lambda: not has_copy(seed, SECRET))
+
+
+@pytest.mark.parametrize("is_writer", [False, True])
+async def test_a_laptop_that_only_reads_the_bucket_does_not_read_it_for_teammates(world, is_writer):
+    async with private_node(world, "lost", bucket_write=True) as lost:
+        pin(world, lost)
+        await wait_drained(lost)
+    settings = {"bucket": (world.directory / "bucket").as_uri(), "bucket_private": True, "bucket_write": is_writer}
+    async with open_cluster(world) as cluster:
+        laptop = await private_modules.start(cluster, "laptop", **settings)
+        teammate = await private_modules.start(cluster, "teammate", laptop)
+        get = await command(teammate, go_sum(world, SECRET))
+        assert (await get(SECRET, "zip")).is_success == is_writer

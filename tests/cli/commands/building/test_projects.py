@@ -221,3 +221,17 @@ async def test_a_damaged_list_is_reported_until_the_projects_are_added_again(hom
     assert f"Not confirmed yet: {project}" in (await sandbox.p2pmods("projects")).out
     await sandbox.p2pmods("projects", "add", project)
     assert "was damaged" not in (await sandbox.p2pmods("projects")).out
+
+
+@pytest.mark.slow
+@pytest.mark.go
+async def test_add_records_the_goproxy_of_its_shell(home):
+    sandbox = Sandbox(home)
+    async with sandbox.upstream.running():
+        await sandbox.p2pmods("get", str(GREET))  # This creates the data directory.
+        goproxy = f"{sandbox.upstream.url}/company,http://127.0.0.1:9"
+        added = await sandbox.p2pmods(
+            "projects", "add", sandbox.project(GREET), GOPROXY=goproxy, P2PMODS_LISTEN="127.0.0.1:9"
+        )
+    assert added.status == 0, added.err
+    assert "/company" in (sandbox.data / "projects.json").read_text()

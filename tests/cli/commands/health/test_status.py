@@ -20,6 +20,7 @@ from p2pmods.config.state.setup_record import SetupRecord, write_setup_record
 from p2pmods.config.values.values import Address
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.node.control.health import attention, find_problems
+from p2pmods.node.control.outage import is_covered
 from p2pmods.node.control.store_reports import status_report
 from p2pmods.node.control.verdict import go_report, go_status, verdict
 from p2pmods.store.counts import StoreStatistics
@@ -342,6 +343,19 @@ def test_any_other_outage_needs_attention(changes: dict[str, Any], monkeypatch: 
     lines = summary(in_outage(**changes))
     assert lines[0].endswith("attention.")
     assert ("HTTPS_PROXY" in "\n".join(lines)) == ("upstream" in changes)
+
+
+def test_an_outage_is_not_covered_once_a_download_has_failed() -> None:
+    failure = {"at": time.time(), "name": "example.com/a"}
+    assert not is_covered(in_outage(failures=[failure]))
+    assert is_covered(in_outage(failures=[failure | {"policy": "denied"}, failure | {"at": 0.0}]))
+
+
+def test_a_cache_that_is_full_of_last_copies_is_reported() -> None:
+    replication = {"mode": "own", "unasked": [], "kept": 0, "skipped": 0, "problem": None, "code": ""}
+    for size in (0, 1):
+        projects = projects_of(["/web"], []) | {"replication": replication | {"last_copy_bytes": size}}
+        assert ("disk_limit" in "\n".join(summary(running(projects=projects)))) == bool(size)
 
 
 def test_the_last_30_days_show_the_cost_beside_the_benefit() -> None:
