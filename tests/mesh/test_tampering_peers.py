@@ -226,6 +226,13 @@ async def test_home_bans_a_provider_that_forges_a_record(pair, monkeypatch):
     await check_discarded(pair)
 
 
+async def test_home_bans_a_provider_that_sends_a_malformed_info(pair, monkeypatch):
+    pair.world.publish()
+    provide_to_home(pair, monkeypatch, MetadataBody(MetadataFiles(b"{", None), None))
+    await body(pair.eve, pair.ann, metadata_request(WIDGET, INFO))
+    await check_discarded(pair)
+
+
 # Records
 
 
