@@ -264,7 +264,7 @@ def _app_builder(
             authenticator,
             allowed_hosts((*config.allowed_hosts, *(own_hosts if is_main else [DOCKER_HOST_NAME]))),
             listener=listener,
-            needs_credential=not is_main or config.api_token is not None or not config.listen.is_loopback,
+            needs_credential=not is_main or config.needs_token,
             privacy=privacy,
             foreground=core.foreground,
         )
