@@ -123,18 +123,29 @@ async def serve(parts: NodeParts, listeners: Sequence[socket.socket], task_statu
         async with trio.open_nursery() as nursery:
             await nursery.start(parts.api.server.run, listeners)
             nursery.start_soon(swarms.finish_uploads)
-            # Commands take node.json as the sign that the node is ready, so it is not written any earlier.
-            _save_node_file(parts)
-            swarms.on_change.append(partial(_save_node_file, parts))
-            task_status.started(_node_handle(parts))
+            await _keep_node_file(parts, task_status)
     finally:
-        swarms.on_change.clear()  # a mesh that stops from now on must not bring node.json back
-        remove_node_file(parts.context.config.data)
         with trio.CancelScope(shield=True, deadline=trio.current_time() + SHUTDOWN_TIMEOUT):
             uploads = [] if parts.sharing.bucket_writer is None else [parts.sharing.bucket_writer.finish]
             for step in (swarms.graceful_leave, parts.ingest.write_behind.wait_empty, *uploads):
                 with error_boundary("stopping"):
                     await step()
+
+
+async def _keep_node_file(parts: NodeParts, task_status: trio.TaskStatus[Node]) -> None:
+    """Have a node.json until canceled, and report the node as started once it is written.
+
+    Commands take that file as the sign that the node accepts requests, and take it for frozen if it then does not.
+    """
+    swarms = parts.core.swarms
+    try:
+        _save_node_file(parts)
+        swarms.on_change.append(partial(_save_node_file, parts))
+        task_status.started(_node_handle(parts))
+        await trio.sleep_forever()
+    finally:
+        swarms.on_change.clear()  # a mesh that stops from now on must not bring node.json back
+        remove_node_file(parts.context.config.data)
 
 
 async def _start_background_tasks(parts: NodeParts) -> None:

@@ -11,6 +11,8 @@ from typing import Final
 import trio
 import trio.testing
 
+from p2pmods.cli.installer.service import watchdog
+
 SITE: Final = Path(__file__).with_name("site")  # for the node's PYTHONPATH
 _POLL_INTERVAL: Final = 0.002
 
@@ -32,11 +34,15 @@ async def _wait_idle(pid: int) -> None:
 
 
 def _idle_state(pid: int) -> list[str] | None:
-    """Return the threads' status, which counts their context switches, if all sleep and none has a child process."""
+    """Return the threads' status, which counts their context switches, if all sleep and none runs a command."""
     threads = list(Path(f"/proc/{pid}/task").iterdir())
     with suppress(FileNotFoundError, ProcessLookupError):  # A thread has just ended.
         states = [(thread / "status").read_text() for thread in threads]
-        has_children = any((thread / "children").read_text() for thread in threads)
-        if not has_children and all("(sleeping)" in state for state in states):
+        children = [child for thread in threads for child in (thread / "children").read_text().split()]
+        if all(map(_is_watchdog, children)) and all("(sleeping)" in state for state in states):
             return states
     return None
+
+
+def _is_watchdog(pid: str) -> bool:
+    return "\0".join(watchdog.ARGUMENTS) in Path(f"/proc/{pid}/cmdline").read_text()

@@ -6,6 +6,7 @@ import os
 import re
 import resource
 import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -93,3 +94,26 @@ def test_files_left_by_a_killed_process_are_removed(run: Callable[..., str], tmp
     (leftover / "p2pmods").mkdir(parents=True)
     os.utime(leftover, (time.time() - 3600,) * 2)
     run("--version")
+
+
+def test_a_frozen_server_is_killed_by_a_watchdog_that_shares_its_files(tmp_path: Path) -> None:
+    as_systemd = 'SYSTEMD_EXEC_PID=$$ exec "$0" up --no-mesh --offline --listen 127.0.0.1:0'
+    with subprocess.Popen(
+        ["/bin/sh", "-c", as_systemd, BUILT],
+        env={"HOME": str(tmp_path), "PATH": "/nowhere", "TMPDIR": str(tmp_path)},
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+        start_new_session=True,
+    ) as launcher:
+        try:
+            assert any(line.startswith("ready ") for line in launcher.stdout)
+            assert len(list(tmp_path.glob("_MEI*"))) == 1
+            os.killpg(launcher.pid, signal.SIGSTOP)
+            log = launcher.communicate(timeout=180)[1]
+        finally:
+            if launcher.poll() is None:
+                os.killpg(launcher.pid, signal.SIGKILL)
+    assert launcher.returncode != 0
+    assert "has stopped responding" in log

@@ -146,6 +146,7 @@ def _turn_on(directory: Path, advice: str, *, was_frozen: bool, saves_variables:
     else:
         rows.append(("Go", AWAITS_EDITS if is_left_to_user else "uses the node"))
         notes = list(setup_warnings(done))
-    echo("p2pmods is on, and its setup was repaired." if repairs else f"p2pmods is {'already ' * (not was_off)}on.")
+    was_on = not was_off and not (done.service and done.service.lines)
+    echo("p2pmods is on, and its setup was repaired." if repairs else f"p2pmods is {'already ' * was_on}on.")
     print_rows(rows)
     print_messages([*outcome.messages, *notes])

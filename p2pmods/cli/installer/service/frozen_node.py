@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError
-from p2pmods.cli.client.control_api import NodeNotResponding, find_node
+from p2pmods.cli.client.control_api import NodeNotResponding, find_node, read_node_file
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.installer.service.watchdog import POLL_INTERVAL, StallClock, kill_with_stacks
 from p2pmods.cli.terminal.output import echo_err
@@ -25,6 +25,9 @@ def kill_if_frozen(data: Path) -> bool:
     if not _is_silent(data):
         return False
     process = _find_process(data)
+    node = read_node_file(data)
+    if node is None or node.pid != process.pid:  # The node is starting or stopping, and systemd has its port open.
+        return False
     echo_err(f"Waiting for the node (process {process.pid}), which is not responding.")
     clock = StallClock(process.pid)
     while _is_alive(process) and _is_silent(data):

@@ -8,13 +8,15 @@ import signal
 import subprocess
 import sys
 from contextlib import suppress
+from pathlib import Path
 from typing import Final, Self
 
-from p2pmods.base.system.onefile import helper_environment, p2pmods_arguments
+from p2pmods.base.system.onefile import helper_environment, launcher_pid, p2pmods_arguments
 from p2pmods.cli.installer.service import watchdog
 from p2pmods.cli.terminal.output import warn
 
 BEAT_INTERVAL: Final = 5.0  # seconds
+_PROC: Final = Path("/proc")
 
 
 class Heartbeat:
@@ -72,13 +74,15 @@ def _start_watchdog() -> subprocess.Popen[bytes]:
 
 def has_supervisor() -> bool:
     """Return whether an init process started this node, as in a server's unit or a container."""
-    # The standalone binary runs Python in a child of the process that systemd started.
-    started_pid = os.getppid() if getattr(sys, "frozen", False) else os.getpid()
-    return os.getppid() == 1 or os.environ.get("SYSTEMD_EXEC_PID") == str(started_pid)
+    if os.isatty(0):  # The first process of a container may be a shell, whose user can press Ctrl-Z.
+        return False
+    started_pid = launcher_pid(os.getpid(), _PROC)
+    started_by = launcher_pid(os.getppid(), _PROC)
+    return started_by == 1 or os.environ.get("SYSTEMD_EXEC_PID") == str(started_pid)
 
 
 def log_stacks_when_killed() -> None:
     """Make SIGUSR1 log every thread's stack before it ends the process. This works without the interpreter's lock."""
-    if sys.platform != "win32":
+    if sys.platform != "win32" and signal.getsignal(signal.SIGUSR1) is signal.SIG_DFL:
         with suppress(OSError, ValueError, RuntimeError):  # There may be no standard error.
             faulthandler.register(signal.SIGUSR1, chain=True)

@@ -18,7 +18,7 @@ from p2pmods.cli.client.control_api import find_node, read_node_file
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.client.settings_and_store import load_service_settings
 from p2pmods.cli.installer.listen_port import Caller, ensure_free_port
-from p2pmods.cli.installer.service.activation import activate, can_be_held
+from p2pmods.cli.installer.service.activation import activate, can_be_held, held_address
 from p2pmods.cli.installer.service.frozen_node import kill_if_frozen, kill_node
 from p2pmods.cli.installer.service.log_file import start_failure
 from p2pmods.cli.installer.service.managers import UNLOAD_TIMEOUT, Background, manager_of, service_manager
@@ -33,7 +33,7 @@ from p2pmods.cli.installer.service.settings import (
     start_record,
     write_settings,
 )
-from p2pmods.cli.installer.service.systemd_unit_lookup import find_systemd_unit, unit_of
+from p2pmods.cli.installer.service.systemd_unit_lookup import find_systemd_unit, running_unit
 from p2pmods.cli.terminal.output import echo_err
 from p2pmods.config.settings.docker import host_to_hold
 from p2pmods.config.settings.settings import PREFIX
@@ -227,10 +227,16 @@ def _is_exiting(stopped: RunningNode) -> bool:
 
 def stop_if_frozen(data: Path) -> bool:
     """Kill the node of `data` if it is frozen, and keep the service from restarting it. Return whether it was."""
-    is_killed = kill_if_frozen(data)
-    if is_killed:
-        cancel_restart(data, None)
-    return is_killed
+    if not kill_if_frozen(data):
+        return False
+    successor = None
+    if held_address(data) is not None:
+        with suppress(UserError):
+            successor = activate(data)  # Requests are waiting in the socket, and would start another node anyway.
+    if successor is not None:
+        stop_node(successor, data)
+    cancel_restart(data, successor)
+    return True
 
 
 def replace_if_frozen(data: Path) -> bool:
@@ -238,10 +244,11 @@ def replace_if_frozen(data: Path) -> bool:
 
     That restart keeps the port open, so the requests that are waiting there still succeed.
     """
+    unit = None if settings_for(data) else running_unit(data)
     if not kill_if_frozen(data):
         return False
     with suppress(UserError):  # The caller starts the node if nothing else has.
-        if activate(data) is None and unit_of(data) is not None:
+        if activate(data) is None and unit is not None:
             wait_for_node(data)
     return True
 

@@ -18,6 +18,8 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.cli.terminal.streams import detach_stdin
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -73,16 +75,16 @@ def inspect_process(pid: int) -> tuple[float, set[str]]:
     """Return the CPU time of a process and, on Linux, the states of its threads."""
     cpu_time = 0.0
     states: set[str] = set()
-    with suppress(ImportError):  # An upgrade may have removed the package.
+    # After an upgrade, the import can fail in many ways, and the standalone binary may even try to exit.
+    with suppress(Exception, SystemExit):
         import psutil
 
-        with suppress(psutil.Error, OSError):
-            process = psutil.Process(pid)
-            times = process.cpu_times()
-            cpu_time = times.user + times.system
-            for thread in process.threads() if psutil.LINUX else ():
-                with suppress(psutil.NoSuchProcess):
-                    states.add(psutil.Process(thread.id).status())
+        process = psutil.Process(pid)
+        times = process.cpu_times()
+        cpu_time = times.user + times.system
+        for thread in process.threads() if psutil.LINUX else ():
+            with suppress(psutil.NoSuchProcess):
+                states.add(psutil.Process(thread.id).status())
     return cpu_time, states
 
 
@@ -90,8 +92,11 @@ def kill_with_stacks(pid: int, is_alive: Callable[[], bool]) -> None:
     """Kill a node. Where there are signals, it first logs the stacks of its threads. Raises OSError."""
     with suppress(ProcessLookupError):
         if sys.platform != "win32" and is_alive():
+            group = os.getpgid(pid)  # It includes the standalone binary's launcher, which must exit too.
             os.kill(pid, signal.SIGUSR1)
-            os.kill(pid, signal.SIGCONT)  # A stopped process handles no signal.
+            with suppress(OSError):
+                # A stopped process handles no signal. To kill(2), the groups 0 and 1 mean other processes.
+                os.kill(-group if group > 1 else pid, signal.SIGCONT)
             deadline = time.monotonic() + STACKS_TIMEOUT
             while is_alive() and time.monotonic() < deadline:
                 time.sleep(POLL_INTERVAL)
@@ -104,7 +109,7 @@ def watch(pid: int) -> None:
     signal.signal(signal.SIGTERM, signal.SIG_IGN)  # systemd sends it to all, but a stopping node can freeze too.
     beats: queue.SimpleQueue[bytes] = queue.SimpleQueue()
     # Windows cannot wait for a pipe with a timeout. This thread ends with the node, so a reused ID is never killed.
-    reader = threading.Thread(target=_read_beats, args=(beats,), daemon=True)
+    reader = threading.Thread(target=_read_beats, args=(detach_stdin(), beats), daemon=True)
     reader.start()
     beat: bytes | None = STARTING
     while beat:
@@ -114,9 +119,9 @@ def watch(pid: int) -> None:
         kill_with_stacks(pid, reader.is_alive)
 
 
-def _read_beats(beats: queue.SimpleQueue[bytes]) -> None:
+def _read_beats(pipe: int, beats: queue.SimpleQueue[bytes]) -> None:
     with suppress(OSError):
-        while beat := os.read(0, 1):
+        while beat := os.read(pipe, 1):
             beats.put(beat)
     beats.put(b"")
 

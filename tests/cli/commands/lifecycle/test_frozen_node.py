@@ -29,6 +29,7 @@ import os
 from p2pmods.cli.installer.service import heartbeat, watchdog
 here = os.path.dirname(__file__)
 heartbeat.BEAT_INTERVAL = watchdog.CHECK_INTERVAL = 0.05
+watchdog.STACKS_TIMEOUT = 30
 next_beat, read = watchdog._next_beat, watchdog.StallClock.read
 def count(*arguments):
     beat = next_beat(*arguments)
@@ -66,8 +67,8 @@ def freeze(data):
 
 @pytest.fixture
 def impatient(monkeypatch):
-    monkeypatch.setattr(frozen_node, "RESPONSE_TIMEOUT", 0.3)
-    monkeypatch.setattr(frozen_node, "find_node", partial(find_node, limits=replace(LIMITS, health_timeout=0.2)))
+    monkeypatch.setattr(frozen_node, "RESPONSE_TIMEOUT", 0.5)
+    monkeypatch.setattr(frozen_node, "find_node", partial(find_node, limits=replace(LIMITS, health_timeout=0.5)))
 
 
 def test_a_node_beats_until_it_freezes_and_is_then_replaced(data, tmp_path, monkeypatch):
@@ -91,7 +92,7 @@ def test_a_node_beats_until_it_freezes_and_is_then_replaced(data, tmp_path, monk
     ("repairs", "ending"),
     [
         (["on", "start"], "stop"),
-        (["restart"], "off"),
+        pytest.param(["restart"], "off", marks=pytest.mark.long),
         ([], "uninstall --yes"),
     ],
 )

@@ -17,6 +17,7 @@ from p2pmods.cli.client.control_api import read_node_file
 from p2pmods.cli.installer.service import lifecycle
 from p2pmods.testing.upstream_exchange import UpstreamExchange, send
 from tests.cli.sandbox import GREET, Sandbox, read_until
+from tests.polling import wait_until
 
 if TYPE_CHECKING:
     from subprocess import Popen
@@ -94,6 +95,7 @@ async def test_a_stopping_node_is_not_reported_as_gone_and_a_second_signal_ends_
         await held.requested.wait()
         process.send_signal(signal.SIGTERM)
         await wait_draining(process)
+        await wait_until(lambda: read_node_file(sandbox.data) is None)  # It must not look frozen.
         started = await sandbox.p2pmods("start")
         assert started.status == 1
         assert f"a p2pmods process is using {sandbox.data}" in started.err

@@ -82,10 +82,15 @@ def run_watched(tmp_path):
     (tmp_path / "sitecustomize.py").write_text(
         "from p2pmods.cli.installer.service import watchdog\n"
         "watchdog.CHECK_INTERVAL = watchdog.FREEZE_TIMEOUT = 0.01\n"
+        "import os; watchdog.STACKS_TIMEOUT = float(os.environ['STACKS_TIMEOUT'])\n"
     )
-    return lambda statement: subprocess.run(
+    return lambda statement, stacks_timeout="30": subprocess.run(
         [sys.executable, "-c", PROGRAM.format(statement)],
-        env={**os.environ, "PYTHONPATH": os.pathsep.join([str(tmp_path), *sys.path])},
+        env={
+            **os.environ,
+            "PYTHONPATH": os.pathsep.join([str(tmp_path), *sys.path]),
+            "STACKS_TIMEOUT": stacks_timeout,
+        },
         start_new_session=True,
         capture_output=True,
         text=True,
@@ -113,7 +118,7 @@ def test_a_frozen_process_is_killed_after_it_has_logged_its_stacks(run_watched, 
 @pytest.mark.slow
 @pytest.mark.posix("signals")
 def test_a_process_that_cannot_log_its_stacks_is_killed_too(run_watched):
-    done = run_watched("signal.signal(signal.SIGUSR1, signal.SIG_IGN); heartbeat.set_ready(); time.sleep(60)")
+    done = run_watched("signal.signal(signal.SIGUSR1, signal.SIG_IGN); heartbeat.set_ready(); time.sleep(60)", "0.1")
     assert done.returncode == -signal.SIGKILL
 
 
@@ -130,4 +135,7 @@ def test_only_a_node_that_init_started_has_a_supervisor(monkeypatch, parent, sta
     with monkeypatch.context() as patch:
         patch.setattr(os, "getppid", lambda: parent)
         patch.setattr(os, "getpid", lambda: 8)
+        patch.setattr(os, "isatty", lambda _descriptor: False)
         assert has_supervisor() == expected
+        patch.setattr(os, "isatty", lambda _descriptor: True)
+        assert not has_supervisor()
