@@ -121,9 +121,8 @@ def _settings_for_sockets(flags: Mapping[str, object], inherited: Sequence[socke
     addresses = [Address(*listener.getsockname()[:2]) for listener in inherited]
     config = load_settings({**flags, "listen": str(addresses[0])} if has_default_address(flags) else flags)
     # The node decides from its settings, not from its sockets, whether clients need a token.
-    asks_for_tokens = config.api_token is not None or not config.listen.is_loopback
     for address in addresses:
-        if not address.is_loopback and not (asks_for_tokens and may_serve_remote(config)):
+        if not address.is_loopback and not (config.needs_token and may_serve_remote(config)):
             raise UserError(
                 f"cannot serve {address}, on which the service manager listens: not a loopback address\n"
                 f"hint: run `{suggest('team setup')}` to apply the listen setting, or set listen to that address "
