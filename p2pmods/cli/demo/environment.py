@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 DATABASE: Final = "sum.demo.example"
-DOWNLOAD_TIMEOUT: Final = 30.0  # Seconds for one download of all modules.
+DOWNLOAD_TIMEOUT: Final = 90.0  # Seconds for one download of all modules.
 LICENSE: Final = b"Do as you like with this example.\n"
 
 GOOD_MODULES: Final = (

@@ -16,7 +16,9 @@ from p2pmods.cli.demo.environment import DemoEnvironment, downloader, make_envir
 from p2pmods.cli.demo.steps import DemoNode, DemoScript
 from p2pmods.cli.signals import cancel_on_signal
 from p2pmods.config import load_config
+from p2pmods.node.limits import NodeLimits
 from p2pmods.node.run import run_node
+from p2pmods.proxy.fetch.limits import HeadStartLimits, SearchLimits
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -25,7 +27,13 @@ if TYPE_CHECKING:
     from p2pmods.config import Config
     from p2pmods.node.handle import Node
 
-DEMO_TIMEOUT: Final = 60.0  # Seconds for the whole demo.
+DEMO_TIMEOUT: Final = 300.0  # Seconds for the whole demo.
+PEER_TIMEOUT: Final = 60.0  # seconds
+# On a busy machine, the mock upstream would otherwise overtake the peer that the script has announced as the source.
+_LIMITS: Final = NodeLimits(
+    head_start=HeadStartLimits(duration=PEER_TIMEOUT),
+    search=SearchLimits(max_home_timeout=PEER_TIMEOUT, home_response_timeout=PEER_TIMEOUT),
+)
 
 
 def run_demo(root: Path, go: Path | None) -> None:
@@ -81,7 +89,7 @@ async def _run_upstream(
 
 async def _run_node(config: Config, *, task_status: trio.TaskStatus[tuple[Node, trio.CancelScope]]) -> None:
     async with trio.open_nursery() as nursery:
-        node = await nursery.start(partial(run_node, environ={}), config)
+        node = await nursery.start(partial(run_node, environ={}, limits=_LIMITS), config)
         task_status.started((node, nursery.cancel_scope))
 
 
