@@ -24,6 +24,7 @@ from simulations.vm.upstream import running_upstream
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from simulations.lab.netns import Lab
     from simulations.vm.guest import Account, Guest
     from simulations.vm.image import Image
     from simulations.vm.report import Report
@@ -45,6 +46,7 @@ class Office:
     `join_outputs` has what `p2pmods join` printed for each member.
     """
 
+    lab: Lab
     guest: Guest
     teammate: Workstation
     upstream: Upstream
@@ -69,6 +71,23 @@ class Office:
         if name not in self.join_outputs:
             self.join_outputs[name] = user.run(f"p2pmods join {self.invite} --yes")
         return user
+
+    def lone_developer(self) -> Account:
+        """Return a user who has run only `p2pmods on`. His GOPROXY ended with `direct`, like Go's default."""
+        is_new = "dan" not in self._go_users
+        dan = self.go_user("dan")
+        if is_new:
+            dan.run(f"go env -w GOPROXY={self.upstream.url},direct && p2pmods on --yes")
+        return dan
+
+    @contextmanager
+    def outage(self) -> Iterator[None]:
+        """Make the upstream unreachable for the duration of the block."""
+        self.lab.cut_uplink()
+        try:
+            yield
+        finally:
+            self.lab.restore_uplink()
 
     def import_image(self, name: str) -> None:
         """Give Docker the stand-in for the image `golang` or `python`."""
@@ -105,4 +124,4 @@ def open_office(image: Image, report: Report) -> Iterator[Office]:
 
         guest = stack.enter_context(running_guest(image, lab.router, work, environ, report))
         guest.wait_for_boot()
-        yield Office(guest, teammate, upstream, report, invite[1])
+        yield Office(lab, guest, teammate, upstream, report, invite[1])

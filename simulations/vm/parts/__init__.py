@@ -1,14 +1,14 @@
 """The checks, in parts that can also run alone.
 
-Each user has a role: ada is the main user, bob may not enable lingering, cy starts without a team, and eva upgrades.
-In a whole run, ada's node has been through all the earlier parts, as on a real workstation.
+Each user has a role: ada is the main user, bob may not enable lingering, cy starts without a team, dan never has one,
+and eva upgrades. In a whole run, ada's node has been through all the earlier parts, as on a real workstation.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from simulations.vm.parts import clients, containers, server, service
+from simulations.vm.parts import alone, clients, containers, frozen, server, service
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 PARTS: Final[dict[str, Callable[[Office], None]]] = {
     "smoke": service.smoke,
+    "alone": alone.alone,
+    "frozen": frozen.frozen,
     "users": service.users,
     "service": service.service,
     "repair": service.repair,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
+from simulations.upstream_faults import hang
 from simulations.vm.office import PRIVATE_MODULE, TEAMMATE
 from simulations.vm.report import expect
 
@@ -59,6 +60,8 @@ def service(office: Office) -> None:
     with check("`go build` gets a module from the teammate, and the node registers the project"):
         module = office.upstream.new_module()
         office.teammate.run_go("mod", "download", str(module))
+        # On a busy host, the upstream could overtake the teammate.
+        office.upstream.proxy.fault(f"{module.path}/@v/{module.version}.zip", hang(), times=10)
         ada.run(f"new_project first {module} && go mod tidy && go build")
         ada.run(f"node_api 'why?module={module.path}&version={module.version}'", prints=office.teammate.node_id)
         ada.wait_until("node_api projects | grep --quiet /home/ada/first")

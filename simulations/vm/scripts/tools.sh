@@ -8,15 +8,18 @@ mktirfs -o /boot/initrd -m no -M no --include-modules=virtio_pci,virtio_blk,ext4
 
 mkdir -p /etc/skel/.config/go/telemetry
 echo off >/etc/skel/.config/go/telemetry/mode
-for user in ada bob cy eva git; do
+for user in ada bob cy dan eva git; do
     if id $user; then userdel --remove $user; fi
     useradd --create-home --shell /bin/bash --password '*' $user
 done
 usermod --append --groups docker ada
 
-# The Git host has a private module. Its key is in no default location, so a download needs an SSH agent.
+# The Git host has a private module. Only dan's key is in a default location, so ada needs an SSH agent.
 runuser -u ada -- ssh-keygen -t ed25519 -N '' -f ~ada/git-key
 install -D --mode 644 ~ada/git-key.pub ~git/.ssh/authorized_keys
+runuser -u dan -- mkdir --mode 700 ~dan/.ssh
+runuser -u dan -- ssh-keygen -t ed25519 -N '' -f ~dan/.ssh/id_ed25519
+cat ~dan/.ssh/id_ed25519.pub >>~git/.ssh/authorized_keys
 install -D /dev/null /var/lib/systemd/linger/git # Otherwise, every connection would start a service manager.
 git config --system url.git@git.corp.example:.insteadOf https://git.corp.example/
 runuser -u git -- bash -eu <<'END'

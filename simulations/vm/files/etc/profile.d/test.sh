@@ -16,11 +16,25 @@ download() {
     GOMODCACHE=$(mktemp --directory) go mod download "$1"
 }
 
-# Usage: new_project DIRECTORY MODULE@VERSION. Creates a project that imports the module, and enters it.
+# Usage: new_project DIRECTORY MODULE@VERSION... Creates a project that imports the modules, and enters it.
 new_project() {
-    mkdir "$1" && cd "$1" &&
-        printf 'module example.com/project\n\ngo 1.21\n\nrequire %s %s\n' "${2%@*}" "${2#*@}" >go.mod &&
-        printf 'package project\n\nimport _ "%s"\n' "${2%@*}" >project.go
+    mkdir "$1" && cd "$1" || return
+    printf 'module example.com/project\n\ngo 1.21\n' >go.mod
+    echo 'package project' >project.go
+    local module
+    for module in "${@:2}"; do
+        echo "require ${module%@*} ${module#*@}" >>go.mod
+        echo "import _ \"${module%@*}\"" >>project.go
+    done
+}
+
+# Usage: new_repository DIRECTORY MODULE@VERSION. Creates a Git repository that has the module, with one package.
+new_repository() {
+    git init --quiet "$1" && cd "$1" || return
+    echo "module ${2%@*}" >go.mod
+    echo 'package code' >code.go
+    git add . && git -c user.name=git -c user.email=git@git.corp.example commit --quiet --message 'Add a package' &&
+        git tag "${2#*@}"
 }
 
 # Usage: with_agent COMMAND... Runs the command with an SSH agent that has the key for the Git host.
