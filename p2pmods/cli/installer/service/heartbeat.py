@@ -74,6 +74,8 @@ def _start_watchdog() -> subprocess.Popen[bytes]:
 
 def has_supervisor() -> bool:
     """Return whether an init process started this node, as in a server's unit or a container."""
+    if os.name == "nt":  # Windows has no init process, and Wine aborts in `getppid`.
+        return False
     if os.isatty(0):  # The first process of a container may be a shell, whose user can press Ctrl-Z.
         return False
     started_pid = launcher_pid(os.getpid(), _PROC)

@@ -129,6 +129,7 @@ def test_a_slow_start_is_harmless_and_the_watchdog_ends_with_its_process(run_wat
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.posix("an init process")
 @pytest.mark.parametrize(("parent", "started", "expected"), [(1, "", True), (7, "8", True), (7, "7", False)])
 def test_only_a_node_that_init_started_has_a_supervisor(monkeypatch, parent, started, expected):
     monkeypatch.setenv("SYSTEMD_EXEC_PID", started)  # The shells of a terminal inherit it.
