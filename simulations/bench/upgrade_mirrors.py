@@ -63,11 +63,15 @@ def project_upgrade(workspace: Workspace, name: str, proxy: Proxy, cache: Path) 
 
 
 def huge_upgrade(workspace: Workspace) -> Upgrade:
-    """Return the upgrade of one made-up module with a huge zip, which has a checksum database of its own."""
-    directory, publisher = workspace.disk / "huge-upgrade", Publisher()
+    return synthetic_upgrade(workspace.disk / "huge-upgrade", workspace.plan.huge_mb)
+
+
+def synthetic_upgrade(directory: Path, megabytes: int) -> Upgrade:
+    """Return the upgrade of one made-up module with a zip of this size, which has a checksum database of its own."""
+    publisher = Publisher()
     log, mod, rng = publisher.log, go_mod(HUGE.path), random.Random(0)
     modules = [HUGE, ModuleVersion(HUGE.path, "v1.1.0")]
-    packages = range(workspace.plan.huge_mb * 1_000_000 // (_FILE_SIZE * _FILES_PER_PACKAGE))
+    packages = range(megabytes * 1_000_000 // (_FILE_SIZE * _FILES_PER_PACKAGE))
     files = {"go.mod": mod}
     for release, module, changed in zip(_RELEASES, modules, (packages, packages[::_CHANGED_PACKAGES]), strict=True):
         names = [f"package{package}/file{number}.bin" for package in changed for number in range(_FILES_PER_PACKAGE)]
@@ -85,7 +89,7 @@ def huge_upgrade(workspace: Workspace) -> Upgrade:
     lookups = [f"lookup/{lookup_path(module)}" for module in modules]
     for path in ("supported", "latest", *lookups, *(f"tile/{tile.path}" for tile in right_edge(log.size))):
         _write(directory / "modules" / "sumdb" / log.name / path, log.respond(path)[1])
-    return _upgrade(f"{workspace.plan.huge_mb} MB zip", directory, log.verifier_key)
+    return _upgrade(f"{megabytes} MB zip", directory, log.verifier_key)
 
 
 def _uncompressed(name: str, content: bytes) -> CraftedEntry:

@@ -19,7 +19,7 @@ from p2pmods.go.gocmd.run_go import find_go
 from simulations.bench.children import BenchFailed
 from simulations.bench.plan import FULL
 from simulations.bench.remote_upstream import DEFAULT_CACHE
-from simulations.bench.upgrade_mirrors import project_upgrade
+from simulations.bench.upgrade_mirrors import project_upgrade, synthetic_upgrade
 from simulations.bench.workspace import ROOT, open_workspace, users_proxy
 from simulations.lab import (
     build_cache,
@@ -40,8 +40,9 @@ from simulations.lab.flash_crowd import FlashCrowd, StormResult
 from simulations.lab.machines import Machine, base_environ, running_upstream
 from simulations.lab.mirrors import MIRRORS, mirror_named
 from simulations.lab.netns import open_lab, unavailable_reason
+from simulations.lab.plan import QUICK, LabPlan
 from simulations.lab.projects import get_project
-from simulations.lab.synthetic_projects import SYNTHETIC_PROJECTS
+from simulations.lab.synthetic_projects import SYNTHETIC_PROJECTS, TINY
 from simulations.lab.workshop import crowd as workshop_crowd
 from simulations.lab.workshop import matrix
 from simulations.lab.workshop.real_course import real_course
@@ -63,6 +64,7 @@ T = TypeVar("T")
 CASES: Final = ("alone", "beside", "direct", "shared", "mesh")
 MESH_CASES: Final = ("beside", "mesh")
 SWARMS: Final = ("own", "public")
+TINY_UPGRADE_MB: Final = 8
 
 
 def main(arguments: list[str]) -> int:
@@ -120,7 +122,7 @@ def _lan_overhead(options: argparse.Namespace, base: Path) -> int:
 
 
 def _upgrade(options: argparse.Namespace, base: Path) -> int:
-    releases = _releases(options)
+    releases = _releases(options, base)
     project, environ = upgrade.new_release(releases), base_environ(_go())
     with open_lab(options.machines, uplink_mbit=options.uplink, lan_mbit=options.lan) as lab:
         single, machines = (_machines(lab, base / name, environ, options.older) for name in ("alone", "mesh"))
@@ -134,7 +136,9 @@ def _upgrade(options: argparse.Namespace, base: Path) -> int:
     return _report_failures([alone, together]) or int(is_missed)
 
 
-def _releases(options: argparse.Namespace) -> Upgrade:
+def _releases(options: argparse.Namespace, base: Path) -> Upgrade:
+    if options.project == TINY:
+        return synthetic_upgrade(base / "releases", TINY_UPGRADE_MB)
     with open_workspace(FULL) as workspace:
         proxy = users_proxy(workspace.go, os.environ, options.upstream)
         return project_upgrade(workspace, options.project, proxy, options.cache)
@@ -147,13 +151,17 @@ def _replication_cost(options: argparse.Namespace, base: Path) -> int:
             machines = _machines(lab, base / case, environ)
             if case == "fetch":
                 single = _machines(lab, base / "alone", environ)[0]
-                checks += replication_cost.fetch_together(lab, single, machines, _releases(options), environ)
+                checks += replication_cost.fetch_together(
+                    lab, single, machines, _releases(options, base), environ, options.plan
+                )
                 continue
             with running_upstream(lab, project.modules, environ):
                 if case == "idle":
-                    checks += replication_cost.measure_idle(machines[:2], project)
+                    checks += replication_cost.measure_idle(machines[:2], project, options.plan)
                 else:
-                    checks += replication_cost.build_during_copying(machines[0], machines[1], project, options.rounds)
+                    checks += replication_cost.build_during_copying(
+                        machines[0], machines[1], project, options.rounds, options.plan
+                    )
     return _report_checks(options, checks)
 
 
@@ -251,7 +259,7 @@ def _idle(options: argparse.Namespace, base: Path) -> int:
     for swarm in _chosen(options.swarm, {name: name for name in idle.SWARMS}):
         with _open(options, base / swarm) as (lab, project, environ), running_upstream(lab, project.modules, environ):
             machines = _machines(lab, base / swarm, environ)
-            result = idle.measure_idle(machines, project, base / swarm, environ, swarm)
+            result = idle.measure_idle(machines, project, base / swarm, environ, swarm, options.plan)
         print(f"swarm: {swarm}", _aligned(idle.table(result)), _aligned(idle.node_table(result)), "", sep="\n\n")
         results[swarm] = asdict(result)
     _write(options, results)
@@ -260,7 +268,7 @@ def _idle(options: argparse.Namespace, base: Path) -> int:
 
 def _soak(options: argparse.Namespace, base: Path) -> int:
     with open_lab(len(soak.MEMBERS), uplink_mbit=math.inf) as lab:
-        checks = soak.run(lab, base, _go(), options.checkout, options.commands, options.minutes)
+        checks = soak.run(lab, base, _go(), options.checkout, options.commands, options.minutes, options.plan)
     return _report_checks(options, checks)
 
 
@@ -271,7 +279,9 @@ def _build_cache(options: argparse.Namespace, base: Path) -> int:
         running_upstream(lab, project.modules, environ),
         build_cache.with_latency(lab, options.round_trip),
     ):
-        rows = build_cache.time_builds(_machines(lab, base / "compiled", environ), project, options.package)
+        rows = build_cache.time_builds(
+            _machines(lab, base / "compiled", environ), project, options.package, options.plan
+        )
     print(_aligned(build_cache.table(rows)))
     _write(options, [asdict(row) for row in rows])
     return 0
@@ -360,7 +370,7 @@ def _parser() -> argparse.ArgumentParser:
     add(
         "--project",
         default="caddy",
-        help="use caddy (the default), prometheus, bigzip, zip8, mixed or a MODULE@VERSION with a go.sum",
+        help="use caddy (the default), prometheus, bigzip, zip8, mixed, tiny or a MODULE@VERSION with a go.sum",
     )
     add("--rounds", type=int, default=5, metavar="N", help="run N rounds of `overhead` or `replication` (default: 5)")
     add("--package", default="./cmd/caddy", help="build this package in `compiled` (default: %(default)s)")
@@ -432,6 +442,14 @@ def _parser() -> argparse.ArgumentParser:
         default=1.0,
         metavar="FACTOR",
         help="slow the nodes' clocks by FACTOR in `room` and `overhead`, to emulate more CPU cores (default: 1)",
+    )
+    add(
+        "--quick",
+        dest="plan",
+        action="store_const",
+        const=QUICK,
+        default=LabPlan(),
+        help="shorten `quiet`, `replication`, `soak` and `compiled`, which makes their figures meaningless",
     )
     add("--keep", type=Path, metavar="DIR", help="keep each machine's files and logs in DIR")
     add("--json", type=Path, metavar="FILE", help="also write all results to FILE")

@@ -31,10 +31,9 @@ if TYPE_CHECKING:
 
     from simulations.lab.machines import Machine, Project
     from simulations.lab.netns import Lab
+    from simulations.lab.plan import LabPlan
 
 ROUNDS: Final = 3  # Repetitions of the build that follows a teammate's.
-WARM_ROUNDS: Final = 5
-FAULT_DELAY: Final = 2.0  # Seconds into the build at which a fault is injected.
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,9 +55,10 @@ class BuildTiming:
 class Builder:
     """A machine that has the project's source and all of its modules."""
 
-    def __init__(self, machine: Machine, project: Project, package: str) -> None:
+    def __init__(self, machine: Machine, project: Project, package: str, plan: LabPlan) -> None:
         self._machine = machine
         self._package = package
+        self._plan = plan
         self._work = machine.directory / "work"
         self.cache = machine.directory / "gocache"
         self._work.mkdir()
@@ -72,13 +72,12 @@ class Builder:
     def build(self, goproxy: str, *, is_cold: bool = True, fault: Callable[[], None] = lambda: None) -> float:
         """Build the package and return the elapsed seconds.
 
-        The build uses the node only if `goproxy` is the node's URL. `fault` is called FAULT_DELAY seconds into the
-        build.
+        The build uses the node only if `goproxy` is the node's URL. `fault` is called after the plan's delay.
         """
         time.sleep(SETTLE_DELAY)
         if is_cold:
             self._go("off", "clean", "-cache")
-        threading.Timer(FAULT_DELAY, fault).start()
+        threading.Timer(self._plan.fault_delay, fault).start()
         started_at = time.monotonic()
         done = self._go(goproxy, "build", "-v", "-trimpath", "-o", os.devnull, self._package)
         self.compiled = len(done.stderr.split())
@@ -112,9 +111,9 @@ def with_latency(lab: Lab, round_trip: float) -> Iterator[None]:
             yield
 
 
-def time_builds(machines: Sequence[Machine], project: Project, package: str) -> list[BuildTiming]:
+def time_builds(machines: Sequence[Machine], project: Project, package: str, plan: LabPlan) -> list[BuildTiming]:
     """Time the build in every case. Both machines start with the modules and an empty GOCACHE."""
-    provider, receiver = (Builder(machine, project, package) for machine in machines)
+    provider, receiver = (Builder(machine, project, package, plan) for machine in machines)
     alone, rows = [receiver.build("off")], []
     settings = [*common_flags(project), "--swarm", f"lab:{SECRET}", "--module-cache", "off"]
     with machines[0].node(*settings) as first, machines[1].node(*settings) as second:
@@ -132,7 +131,9 @@ def time_builds(machines: Sequence[Machine], project: Project, package: str) -> 
         time_it("first build in the team", provider)
         wait_until(lambda: control(machines[0], "status")["build_cache"]["own"]["packages"] > 0, 60, interval=1)
         time_it("after a teammate", receiver, ROUNDS)
-        warm = [[receiver.build(proxy, is_cold=False) for proxy in (LOCAL_URL, "off")] for _ in range(WARM_ROUNDS)]
+        warm = [
+            [receiver.build(proxy, is_cold=False) for proxy in (LOCAL_URL, "off")] for _ in range(plan.warm_rounds)
+        ]
         rows.append(
             BuildTiming(
                 "warm build cache",

@@ -25,11 +25,10 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from simulations.lab.machines import Machine, Project
+    from simulations.lab.plan import LabPlan
 
 JOIN_TIMEOUT: Final = 30.0  # Seconds to wait for a node to join.
 WORK_TIMEOUT: Final = 900.0  # Seconds to wait for the nodes to verify and replicate the download.
-SETTLE_DELAY: Final = 60.0  # Seconds for idle nodes to back off their periodic work.
-MEASUREMENT_DURATION: Final = 300.0  # Seconds of idle time that are measured, so that five-minute tasks run once.
 JOIN_TARGET: Final = 3.0  # Seconds.
 TRAFFIC_TARGET: Final = 500.0  # Bytes per second.
 MEMORY_TARGET: Final = 110e6  # Bytes.
@@ -74,7 +73,7 @@ class IdleResult:
 
 
 def measure_idle(
-    machines: Sequence[Machine], project: Project, base: Path, environ: Mapping[str, str], swarm: str
+    machines: Sequence[Machine], project: Project, base: Path, environ: Mapping[str, str], swarm: str, plan: LabPlan
 ) -> IdleResult:
     """Start each node once the previous one has joined, and measure them while they are idle.
 
@@ -95,29 +94,29 @@ def measure_idle(
         for download in download_all(users, project, [LOCAL_URL] * len(users)):
             if download.failure:
                 raise BenchFailed(download.failure)
-        wait_until(lambda: have_no_work(nodes), WORK_TIMEOUT)
-        time.sleep(SETTLE_DELAY)
+        wait_until(lambda: have_no_work(nodes, plan), WORK_TIMEOUT)
+        time.sleep(plan.settle_delay)
         before = [interface_counters(machine) for machine in machines]
         files = [_change_times(machine.directory) for machine in machines]
         with capturing(machines[0].host, base / "frames", environ):
             first = [process_counters(node.pid) for node in nodes]
-            time.sleep(MEASUREMENT_DURATION)
+            time.sleep(plan.quiet_duration)
             last = [process_counters(node.pid) for node in nodes]
         after = [interface_counters(machine) for machine in machines]
         usages = [node.usage() for node in nodes]
-        minutes, costs = MEASUREMENT_DURATION / 60, []
+        minutes, costs = plan.quiet_duration / 60, []
         for machine, old_files, old, new in zip(machines, files, first, last, strict=True):
             changed = tuple(sorted({name for name, _ in old_files ^ _change_times(machine.directory)}))
             costs.append(IdleNode(roles[machine], (new[0] - old[0]) / minutes, (new[1] - old[1]) / minutes, changed))
     rates = [
-        [(b - a) / MEASUREMENT_DURATION for a, b in zip(old, new, strict=True)]
+        [(b - a) / plan.quiet_duration for a, b in zip(old, new, strict=True)]
         for old, new in zip(before, after, strict=True)
     ]
     return IdleResult(
         tuple(joins),
         tuple(sent for sent, _ in rates),
         tuple(received for _, received in rates),
-        {kind: count / MEASUREMENT_DURATION for kind, count in _count(base / "frames").items()},
+        {kind: count / plan.quiet_duration for kind, count in _count(base / "frames").items()},
         tuple(usage.resident for usage in usages if usage is not None),
         tuple(costs),
     )
@@ -141,10 +140,10 @@ def _start_node(machine: Machine, project: Project, role: str, swarm: str) -> Ch
     return machine.start_node(*flags, environ=environ, module="simulations.lab.public_sumdb_node")
 
 
-def have_no_work(nodes: Sequence[Child]) -> bool:
-    """Return whether each node uses less than half a second of CPU time in the next 30 seconds."""
+def have_no_work(nodes: Sequence[Child], plan: LabPlan) -> bool:
+    """Return whether each node uses less than half a second of CPU time while this function waits."""
     before = [process_counters(node.pid)[0] for node in nodes]
-    time.sleep(30)
+    time.sleep(plan.no_work_duration)
     return all(process_counters(node.pid)[0] < cpu + 0.5 for node, cpu in zip(nodes, before, strict=True))
 
 

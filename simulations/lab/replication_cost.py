@@ -14,11 +14,10 @@ from statistics import median
 from typing import TYPE_CHECKING, Final
 
 from simulations.bench.git_project import clone, commit_release, git
-from simulations.bench.upgrades import FETCH_DELAY
 from simulations.bench.workspace import python
 from simulations.lab.checks import Check
 from simulations.lab.flash_crowd import LOCAL_URL, common_flags
-from simulations.lab.idle import CPU_TARGET, SETTLE_DELAY, WORK_TIMEOUT, have_no_work, process_counters
+from simulations.lab.idle import CPU_TARGET, WORK_TIMEOUT, have_no_work, process_counters
 from simulations.lab.machines import SECRET, control, download_all, running_upstream, wait_until
 from simulations.lab.upgrade import MAX_RATIO, install_old_release, new_release
 
@@ -29,23 +28,27 @@ if TYPE_CHECKING:
     from simulations.bench.upgrade_mirrors import Upgrade
     from simulations.lab.machines import Machine, Project, RunningUpstream
     from simulations.lab.netns import Lab
+    from simulations.lab.plan import LabPlan
 
-PROJECT_COUNTS: Final = (20, 200)
-MEMORY_TARGET: Final = 15e6  # Bytes more than without replication, for the first of PROJECT_COUNTS.
+MEMORY_TARGET: Final = 15e6  # Bytes more than without replication, for the plan's first number of projects.
 BUILD_TARGET: Final = 1.1
-IDLE_DURATION: Final = 120.0  # Seconds.
 # A node that learns of a project downloads the zips that its go.sum lists only for the tests of dependencies.
 _STEPS: Final = ("a new project", "a fetched commit")
 _DROPPED_SHARE: Final = 0.1  # Each project lacks a different share of the modules, so that no two sets are equal.
 
 
 def fetch_together(
-    lab: Lab, single: Machine, machines: Sequence[Machine], upgrade: Upgrade, environ: Mapping[str, str]
+    lab: Lab,
+    single: Machine,
+    machines: Sequence[Machine],
+    upgrade: Upgrade,
+    environ: Mapping[str, str],
+    plan: LabPlan,
 ) -> list[Check]:
     """Compare the upstream's bytes for `machines` with those for `single` alone, in each of the `_STEPS`."""
     with running_upstream(lab, new_release(upgrade).modules, environ) as upstream:
         install_old_release(upgrade, [single, *machines])
-        sent = [_fetch_and_merge(group, upgrade, upstream) for group in ([single], machines)]
+        sent = [_fetch_and_merge(group, upgrade, upstream, plan) for group in ([single], machines)]
     checks = []
     for step, alone, together in zip(_STEPS, *sent, strict=True):
         result = (
@@ -61,7 +64,9 @@ def fetch_together(
     return checks
 
 
-def _fetch_and_merge(machines: Sequence[Machine], upgrade: Upgrade, upstream: RunningUpstream) -> list[Counter[str]]:
+def _fetch_and_merge(
+    machines: Sequence[Machine], upgrade: Upgrade, upstream: RunningUpstream, plan: LabPlan
+) -> list[Counter[str]]:
     """Return the upstream's bytes, by path, for each of the `_STEPS`."""
 
     def tally() -> Counter[str]:
@@ -74,35 +79,43 @@ def _fetch_and_merge(machines: Sequence[Machine], upgrade: Upgrade, upstream: Ru
         for machine, directory in zip(machines, clones, strict=True):
             _run(machine, directory, python("-m", "p2pmods", "projects", "add", "--data", str(machine.data)))
         _wait_replicated(machines, len(machines))
-        wait_until(lambda: not upstream.in_flight() and have_no_work(nodes), WORK_TIMEOUT)
+        wait_until(lambda: not upstream.in_flight() and have_no_work(nodes, plan), WORK_TIMEOUT)
         added = tally()
+        new_zips = _zips(project.modules) - _zips(machines[0].directory / "modcache/cache/download")
         commit_release(origin, project.source)
         for directory in clones:
             git(directory, "fetch")
-        time.sleep(FETCH_DELAY)
+        time.sleep(plan.fetch_delay)
+        # If the nodes ignored the commit, the result would be that of an ordinary download.
+        wait_until(lambda: not new_zips.isdisjoint(tally() - added), WORK_TIMEOUT, interval=1)
         for machine, directory in zip(machines, clones, strict=True):
             git(directory, "merge", "--ff-only")
             _run(machine, directory, ["go", "mod", "download"])
-        wait_until(lambda: not upstream.in_flight() and have_no_work(nodes), WORK_TIMEOUT)
+        wait_until(lambda: not upstream.in_flight() and have_no_work(nodes, plan), WORK_TIMEOUT)
         return [added - start, tally() - added]
 
 
-def measure_idle(machines: Sequence[Machine], project: Project) -> list[Check]:
+def _zips(proxy: Path) -> set[str]:
+    """Return the URL paths of the zips in a directory that has the layout of a proxy."""
+    return {f"/{file.relative_to(proxy)}" for file in proxy.rglob("*.zip")}
+
+
+def measure_idle(machines: Sequence[Machine], project: Project, plan: LabPlan) -> list[Check]:
     """Measure two idle teammates without replication, and then with more and more projects, half on each."""
     with _team(machines, project, "off"):
         download_all(list(machines), project, [LOCAL_URL] * len(machines))
         wait_until(lambda: all(control(m, "status")["held"]["unproven"] == 0 for m in machines), WORK_TIMEOUT, 5)
     with _team(machines, project, "off") as nodes:  # New processes have not kept memory from the download.
-        base = _idle_cost(nodes)
+        base = _idle_cost(nodes, plan)
     checks, added = [Check.of("no replication", str(base), "", passed=True)], 0
     with _team(machines, project) as nodes:
-        for total in PROJECT_COUNTS:
+        for total in plan.project_counts:
             for number in range(added, total):
                 machine = machines[number % len(machines)]
                 directory = _variant(project, machine.directory / f"project{number}", number)
                 _run(machine, directory, python("-m", "p2pmods", "projects", "add", "--data", str(machine.data)))
             _wait_replicated(machines, len(machines))
-            cost, added, scale = _idle_cost(nodes), total, total / PROJECT_COUNTS[0]
+            cost, added, scale = _idle_cost(nodes, plan), total, total / plan.project_counts[0]
             target = f"{CPU_TARGET * scale:g} s, {MEMORY_TARGET * scale / 1e6:g} MB more"
             passed = cost.cpu <= CPU_TARGET * scale and cost.memory - base.memory <= MEMORY_TARGET * scale
             checks.append(Check.of(f"{total} projects", str(cost), target, passed=passed))
@@ -121,13 +134,13 @@ class _IdleCost:
         return f"{self.cpu:.3f} s of CPU and {self.packets:.0f} packets a minute, {self.memory / 1e6:.1f} MB"
 
 
-def _idle_cost(nodes: Sequence[Child]) -> _IdleCost:
-    wait_until(lambda: have_no_work(nodes), WORK_TIMEOUT)
-    time.sleep(SETTLE_DELAY)
+def _idle_cost(nodes: Sequence[Child], plan: LabPlan) -> _IdleCost:
+    wait_until(lambda: have_no_work(nodes, plan), WORK_TIMEOUT)
+    time.sleep(plan.settle_delay)
     before = list(map(_counters, nodes))
-    time.sleep(IDLE_DURATION)
+    time.sleep(plan.idle_duration)
     pairs = list(zip(before, map(_counters, nodes), strict=True))
-    cpu, packets = (max(end[i] - start[i] for start, end in pairs) * 60 / IDLE_DURATION for i in range(2))
+    cpu, packets = (max(end[i] - start[i] for start, end in pairs) * 60 / plan.idle_duration for i in range(2))
     return _IdleCost(cpu, packets, max(usage.resident for node in nodes if (usage := node.usage())))
 
 
@@ -151,7 +164,9 @@ def _variant(project: Project, directory: Path, seed: int) -> Path:
     return directory / "work"
 
 
-def build_during_copying(author: Machine, builder: Machine, project: Project, rounds: int) -> list[Check]:
+def build_during_copying(
+    author: Machine, builder: Machine, project: Project, rounds: int, plan: LabPlan
+) -> list[Check]:
     """Time a build on a new teammate once it has begun to copy `project`, and with `replicate = off`."""
     seconds: dict[str, list[float]] = {"team": [], "off": []}
     with _team([author], project):
@@ -165,7 +180,7 @@ def build_during_copying(author: Machine, builder: Machine, project: Project, ro
                     if mode == "team":
                         wait_until(lambda: control(builder, "status")["held"]["files"], WORK_TIMEOUT)
                     start = time.monotonic()
-                    _run(builder, builder.directory, ["go", "build", "-a", "encoding/json"])
+                    _run(builder, builder.directory, ["go", "build", "-a", plan.rebuilt_package])
                     seconds[mode].append(time.monotonic() - start)
     during, alone = median(seconds["team"]), median(seconds["off"])
     result, passed = f"{during / alone:.2f} ({during:.1f} s / {alone:.1f} s)", during <= BUILD_TARGET * alone

@@ -35,12 +35,11 @@ if TYPE_CHECKING:
 
     from simulations.lab.day.catalog import Catalog
     from simulations.lab.netns import Lab
+    from simulations.lab.plan import LabPlan
 
 MEMBERS: Final = ("ada", "bob", "cy")
 MAX_GROWTH: Final = 2.0  # MiB in the second half
-MAX_IDLE: Final = 95.0  # MiB after IDLE_DURATION
-IDLE_DURATION: Final = 120.0  # seconds
-STAGES: Final = 20  # The memory of a stage is the median of its rounds.
+MAX_IDLE: Final = 95.0  # MiB once the node is idle
 _PATTERN: Final = "git.corp.example"
 _LIBRARY: Final = f"{_PATTERN}/lib"
 _PROJECTS: Final = 6
@@ -135,7 +134,7 @@ class _Work:
             print(f"lab: FAILED: {error}", file=sys.stderr, flush=True)
 
 
-def run(lab: Lab, base: Path, go: Path, checkout: Path, commands: int, minutes: float) -> list[Check]:
+def run(lab: Lab, base: Path, go: Path, checkout: Path, commands: int, minutes: float, plan: LabPlan) -> list[Check]:
     """Run at least `commands` commands with the p2pmods in `checkout`, spread over at least `minutes`."""
     catalog = synthetic_catalog(base / "catalog", go)
     go = copy_go(go, base / "go", catalog.sumdb_key)
@@ -151,11 +150,11 @@ def run(lab: Lab, base: Path, go: Path, checkout: Path, commands: int, minutes: 
         sizes = {member: [member.memory()] for member in measured}
         work = _Work(lab, members, catalog)
         started = time.monotonic()
-        for stage in range(1, STAGES + 1):
+        for stage in range(1, plan.soak_stages + 1):
             samples = []
             # The upstream restarts in each stage, because a process of the lab may run for only an hour.
             with running_upstream(lab, catalog.modules, environ), ThreadPoolExecutor(1) as background:
-                while len(work.commands) < commands * stage / STAGES:
+                while len(work.commands) < commands * stage / plan.soak_stages:
                     work.do_round(background)
                     samples.append({member: member.memory() for member in measured})
                     time.sleep(max(started + 60 * minutes * len(work.commands) / commands - time.monotonic(), 0))
@@ -164,7 +163,7 @@ def run(lab: Lab, base: Path, go: Path, checkout: Path, commands: int, minutes: 
             shown = ", ".join(f"{member.name} {sizes[member][-1]}" for member in measured)
             elapsed = (time.monotonic() - started) / 60
             print(f"lab: {elapsed:.0f} min, {len(work.commands)} commands: {shown}", file=sys.stderr, flush=True)
-        time.sleep(IDLE_DURATION)
+        time.sleep(plan.idle_duration)
         checks = [Check.of(f"failures of {len(work.commands)} commands", len(work.failures), 0)]
         return checks + [check for member in measured for check in _judge(member, sizes[member])]
 
@@ -192,7 +191,7 @@ def _median(samples: Sequence[_Memory]) -> _Memory:
 
 def _judge(member: _Member, sizes: Sequence[_Memory]) -> list[Check]:
     """Return the results for a node that had these `sizes` at the start and in each stage, and is now idle."""
-    middle = sizes[STAGES // 2]
+    middle = sizes[len(sizes) // 2]
     growth = max(sizes[-1].resident - middle.resident, sizes[-1].anonymous - middle.anonymous)
     idle = member.memory()
     is_flat = growth < MAX_GROWTH
