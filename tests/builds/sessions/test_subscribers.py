@@ -53,10 +53,19 @@ class Laptop:
             build_cache=BuildCacheLimits(disabled_poll_interval=0.05, scan_interval=3600, max_scan_gap=3600),
         )
         monkeypatch.setattr(build_processes, "_MAX_RECENT", 1000)  # Other tests start processes too.
+        monkeypatch.setattr("p2pmods.builds.sessions.build_watcher.temporary_directory", self._own_directory)
+        # The waiting Git keeps forking, and each fork would lead a scan to its `go` command.
+        name = build_processes.process_name
+        monkeypatch.setattr(build_processes, "process_name", lambda pid: name(pid).replace("git", "sh"))
         on_recorded(monkeypatch, lambda command: self.recorded.append(command.directory))
         before(monkeypatch, build_processes, "read_go_command", lambda go, _: self.inspected.append(go.cwd()))
         before(monkeypatch, CommandHistory, "add", lambda _, period: self.periods.append(period))
         before(monkeypatch, BuildWatcher, "subscribed", lambda _, new: self.subscriptions.append(new))
+
+    def _own_directory(self, settings, environ):
+        """Keep the builds of other tests from causing scans, which would hide a missing one."""
+        directory = build_processes.temporary_directory(settings, environ)
+        return directory if directory.is_relative_to(self.world.directory) else self.world.directory / "elsewhere"
 
     async def start(self, *, has_build_cache):
         self.client = await self.cluster.start("ann", replicate="own", environ=self.environ, mesh=False)
@@ -70,7 +79,8 @@ class Laptop:
     @asynccontextmanager
     async def running(self, name, line=BUILD, **options):
         """Run a command in a new project, and yield its directory. It waits for Git until the block ends."""
-        directory = project(self.world, [LIB], name, go_sum="")
+        module = ModuleVersion(f"github.com/corp/{name}", "v1.0.0")  # Commands must not wait for each other's locks.
+        directory = project(self.world, [module], name, go_sum="")
         shell = {"PATH": path_with_waiting_git(self.world.directory), "DONE": str(directory / "done")}
         shell |= {"GOPRIVATE": "github.com", "GOCACHE": str(directory / "cache"), **self.environ, **options}
         async with trio.open_nursery() as nursery:
@@ -117,7 +127,6 @@ async def test_command_that_uses_git_is_inspected_and_recorded_once(laptop, has_
         async with laptop.running("build") as build:
             await wait_until(lambda: build in laptop.recorded)
             assert laptop.downloaded == []
-            (tidy / "done").touch()  # Both wait for one clone.
     await wait_until(lambda: {tidy, build} <= set(laptop.downloaded))
     assert sorted(laptop.downloaded) == sorted(laptop.recorded) == [build, tidy]
     assert laptop.inspected.count(str(tidy)) == 1
@@ -151,8 +160,6 @@ async def test_build_under_the_wrapper_or_with_another_proxy_is_not_recorded(lap
             assert not laptop.node.foreground.is_compiling
             async with laptop.running("wrapped", GOPROXY=f"{laptop.node.url}/{TOKEN_PREFIX}{'a' * 32}"):
                 await wait_until(lambda: laptop.node.foreground.is_compiling)
-                (other / "done").touch()
-                (plain / "done").touch()
     await wait_until(lambda: plain in laptop.downloaded and not laptop.node.foreground.is_compiling)
     assert laptop.recorded == laptop.downloaded == [plain]
 
@@ -163,7 +170,6 @@ async def test_download_of_named_modules_is_reported_without_its_project(laptop)
         await wait_until(lambda: str(named) in laptop.inspected)
         async with laptop.running("tidy", "mod tidy") as tidy:
             await wait_until(lambda: tidy in laptop.recorded)
-            (named / "done").touch()
     await wait_until(lambda: named in laptop.downloaded)
     assert laptop.recorded == [tidy]
 
@@ -192,11 +198,8 @@ async def scan_once(laptop):
     await wait_until(lambda: marker in laptop.downloaded)
 
 
-async def test_shell_that_becomes_go_after_a_scan_is_found_by_its_use_of_git(laptop, monkeypatch):
+async def test_shell_that_becomes_go_after_a_scan_is_found_by_its_use_of_git(laptop):
     await laptop.start(has_build_cache=False)
-    # The scan usually comes before Git has started, and so cannot find the command as Git's parent.
-    name = build_processes.process_name
-    monkeypatch.setattr(build_processes, "process_name", lambda pid: name(pid).replace("git", "sh"))
     script = 'touch ready; while [ ! -e start ]; do sleep 0.05; done; exec go "$@"'
     async with laptop.running("late", "mod tidy", program=("sh", "-c", script, "sh")) as late:
         await wait_until((late / "ready").exists)
@@ -209,8 +212,9 @@ async def test_ordinary_build_is_trusted_only_while_it_is_known_to_run(laptop):
     await laptop.start(has_build_cache=True)
     async with laptop.running("build", GOPROXY="off") as build:
         [period] = await wait_until(partial(laptop.periods_of, build))
-        seen_at = time.time_ns()
-        await wait_until(lambda: period.end > seen_at)
+        for _ in range(3):  # The first scans may be due to signs of its start.
+            seen_at = time.time_ns()
+            await wait_until(lambda seen_at=seen_at: period.end > seen_at)
         assert period.is_ordinary
         assert period.start < seen_at < period.end < time.time_ns()
 
