@@ -45,7 +45,7 @@ class Laptop:
         self.world = world = cluster.world
         self.inspected, self.recorded, self.downloaded, self.periods, self.subscriptions = [], [], [], [], []
         self.temporary = write_files(world.directory / "tmp", {"other": ""})
-        self.environ = {"GOMODCACHE": str(world.directory / "mod"), "TMPDIR": str(self.temporary)}
+        self.environ = {"GOMODCACHE": str(world.directory / "mod"), "TMPDIR": str(self.temporary), "GOENV": "off"}
         (world.directory / "mod" / "cache" / "vcs").mkdir(parents=True)
         world.limits = replace(
             world.limits,
