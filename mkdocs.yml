@@ -13,6 +13,7 @@ nav:
   - getting-started.md
   - teams.md
   - offline.md
+  - publishing.md
   - workshops.md
   - node.md
   - costs.md
