@@ -10,6 +10,7 @@ import os
 import time
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -100,20 +101,20 @@ class BuildWatcher:
         """Watch whenever there is a subscriber, until canceled."""
         while True:
             while not self._subscriptions:
-                with self._until_subscription():
-                    await trio.sleep_forever()
+                await self._until_subscription(trio.sleep_forever)
             with closing(open_watcher(self._poll_interval())) as detector:
                 async with open_tasks() as tasks:
                     await self._watch(detector, tasks)
                     tasks.cancel_scope.cancel()
 
-    @contextmanager
-    def _until_subscription(self) -> Iterator[None]:
+    async def _until_subscription(self, wait: Callable[[], Awaitable[Signs]]) -> Signs | None:
+        """Return the result of `wait`, or None as soon as there is a new subscriber."""
         try:
             with self._waiting:
-                yield
+                return await wait()
         finally:
             self._waiting = trio.CancelScope()
+        return None
 
     def _poll_interval(self) -> float:
         return min((subscription.poll_interval for subscription in self._subscriptions), default=self._timeout)
@@ -153,9 +154,8 @@ class BuildWatcher:
         deadline = min((next_tick(subscription.scan_interval) for subscription in self._subscriptions), default=0)
         is_precise = any(subscription.is_precise for subscription in self._subscriptions)
         while trio.current_time() < deadline:
-            signs = None
-            with self._until_subscription():
-                signs = await detector.wait(deadline - trio.current_time(), is_precise=is_precise)
+            timeout = deadline - trio.current_time()
+            signs = await self._until_subscription(partial(detector.wait, timeout, is_precise=is_precise))
             if signs is None:
                 break
             if not signs.has_used_clones:  # That sign may be read after its command has finished.

@@ -17,7 +17,7 @@ from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.installer.service import frozen_node, lifecycle, managers
 from p2pmods.cli.installer.service.activation import activate
 from p2pmods.cli.installer.service.settings import find_restarter
-from tests.cli.commands.lifecycle.test_restarter import free_port
+from tests.cli.commands.lifecycle.ports import free_port
 from tests.cli.runner import p2pmods_in_process
 from tests.polling import wait_until_sync
 

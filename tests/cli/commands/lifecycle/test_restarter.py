@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import plistlib
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -33,6 +32,7 @@ from p2pmods.cli.installer.service.settings import (
     write_settings,
 )
 from p2pmods.cli.installer.service_plan import plan_saved_service, plan_service, start_service
+from tests.cli.commands.lifecycle.ports import free_port
 from tests.cli.runner import p2pmods_in_process
 from tests.polling import wait_until_sync
 from tests.scripts import script
@@ -56,11 +56,6 @@ def background(data: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr(type(managers.service_manager()), "is_available", lambda _self: False)
     yield
     remove_service()
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return probe.getsockname()[1]
 
 
 def delays(path: Path, uptimes: list[float]) -> list[float]:
