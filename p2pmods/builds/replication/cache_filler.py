@@ -101,8 +101,6 @@ class CacheFiller:
         self._patterns: set[Patterns] = set()  # those of the last round
         self._private_changes = 0
         store.file_rows.on_change.append(self._count_private_changes)
-        store.pinned.on_change.append(self._count_private_changes)
-        store.on_damaged.append(lambda key, _h1: self._count_private_changes([key]))
 
     def _count_private_changes(self, keys: Iterable[FileKey]) -> None:
         """A round looks at every project, so the download of a public file must not cause one."""
