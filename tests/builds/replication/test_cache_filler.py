@@ -377,6 +377,7 @@ async def test_only_the_undisputed_versions_of_the_fetched_upstream_are_added(wo
     assert zips(cache) == {LIB}
 
 
+@pytest.mark.limits(maintenance=MaintenanceLimits(link_interval=3600, scan_delay=3600))  # These cause rounds too.
 async def test_each_kind_of_change_causes_a_round(world, cluster, cache, wait_idle):
     while_off, late, fetched = (ModuleVersion(f"corp.example/{name}", "v1.0.0") for name in "abc")
     node = await start_with_copies(world, cluster, cache, LIB, while_off)

@@ -145,3 +145,11 @@ async def test_a_lone_node_does_not_download_a_used_zip_again(world, plans):
         node.node.store.quarantine(FileKey(GADGET, FileKind.ZIP), "lost")
         await add_project(world, node, world.publish())
         assert await settle(node, plans) == {WIDGET}
+
+
+@pytest.mark.slow
+async def test_private_versions_of_old_releases_are_downloaded(world, plans):
+    shop, modules = with_releases(world, 500, 400)
+    async with world.node(replicate="own", environ=WITH_GIT, no_proxy="", no_sumdb=WIDGET.path) as node:
+        await use(node, shop, "add")
+        assert await settle(node, plans) == set(modules)

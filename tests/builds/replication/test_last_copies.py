@@ -316,3 +316,13 @@ async def test_eviction_downloads_nothing_on_a_metered_network(world, cluster):
     ann = await cluster.start("ann", disk_limit=DiskLimit(50_000, None), metered=True, **settings)
     await wait_summary(ann, lambda summary: summary["replication"]["last_copy_bytes"])
     assert (has_copy(ann, LIB), world.request_count(".zip")) == (True, requests)
+
+
+async def test_a_lost_public_zip_stays_in_the_catalog(world, cluster):
+    ann = await start(cluster, "ann")
+    await add_project(world, ann, world.publish())
+    await wait_until(lambda: offered(ann) == {WIDGET})
+    world.upstream.remove(WIDGET)
+    ann.node.store.quarantine(FileKey(WIDGET, FileKind.ZIP), "damaged")
+    await wait_until(lambda: not offered(ann))
+    assert f"{WIDGET}.zip" in announced(ann), "Teammates would conclude that the project has moved on."

@@ -5,11 +5,13 @@ from __future__ import annotations
 import shutil
 
 import pytest
+import trio
 
+from p2pmods.cli.client.stopped_node import StoppedNode
 from p2pmods.cli.report.projects import project_lines
 from p2pmods.go.gomod.module import ModuleVersion
 from tests.builds.projects.samples import add_project, project_files, wait_summary, write_files
-from tests.builds.replication.replicas import GADGET, has, wait_kept
+from tests.builds.replication.replicas import GADGET, has, start, wait_kept
 from tests.go_commands import go, project
 from tests.polling import wait_until
 from tests.sessions import fetch_as_get, go_sum
@@ -163,3 +165,22 @@ async def test_path_that_only_gonoproxy_matches_is_not_looked_up(world, cluster)
     await wait_until(lambda: has(node, SECRET))
     await node.wait_proven()
     assert world.request_count(SECRET.path) == 0
+
+
+async def test_a_teammates_verified_file_shows_that_a_path_is_public(world, cluster):
+    bob = await start(cluster, "bob")
+    await add_project(world, bob, world.publish(GADGET), action="use")
+    await wait_summary(bob, lambda summary: summary["withheld"])
+    ann = await start(cluster, "ann", bob)
+    await add_project(world, ann, GADGET, name="anns")
+    await wait_until(lambda: has(bob, GADGET))
+
+
+@pytest.mark.parametrize("described", [{"action": "use"}, {"goproxy": "http://me:secret@127.0.0.1:9"}])
+async def test_a_stopped_node_reports_the_withheld_paths_too(world, cluster, described):
+    node = await cluster.start("ann", replicate="own", mesh=False)
+    await add_project(world, node, world.publish(GADGET), **described)
+    await wait_summary(node, lambda summary: summary["withheld"])
+    await cluster.stop(node)
+    report = await trio.to_thread.run_sync(StoppedNode(node.node.config.data).get, "projects")
+    assert [item["withheld"] for item in report["projects"]] == [1]

@@ -17,7 +17,8 @@ from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults as faults
 from tests.builds.projects.samples import add_project
-from tests.builds.replication.replicas import GADGET, start, wait_kept
+from tests.builds.replication.releases import WITH_GIT, release
+from tests.builds.replication.replicas import GADGET, has, start, wait_kept
 from tests.mesh.private_modules import fetch_statuses
 from tests.polling import wait_until
 from tests.world import WIDGET
@@ -247,3 +248,15 @@ async def test_a_node_finds_out_by_itself_that_a_new_project_needs_a_vanished_ve
     await add_project(world, node, WIDGET, GADGET)
     await wait_until(node.node.store.vanished.names)
     assert [bool((await node.why(module))["vanished"]) for module in (WIDGET, GADGET)] == [True, False]
+
+
+@pytest.mark.posix("Git")
+async def test_the_report_covers_releases_but_no_unneeded_or_removed_version(world, calendar):
+    node = await calendar.start(environ=WITH_GIT)
+    shop = world.directory / release(world, world.publish(GADGET), world.publish())
+    await node.control("POST", "projects", {"action": "add", "project": str(shop)})
+    await wait_until(lambda: has(node, WIDGET) and has(node, GADGET))
+    await node.control("POST", "rm", {"modules": [str(WIDGET)]})
+    node.node.store.vanished.add([f"{module}.zip" for module in (WIDGET, GADGET, OTHERS[0])])
+    versions = (await node.status())["projects"]["vanished"]["versions"]
+    assert [(item["module"], item["projects"]) for item in versions] == [(GADGET.path, [str(shop)])]

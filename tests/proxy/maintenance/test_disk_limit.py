@@ -583,3 +583,25 @@ async def test_node_keeps_its_oldest_zip_if_a_project_needs_it(world: World) -> 
     async with world.node(disk_limit=DiskLimit(used_bytes, None)) as client:
         await wait_until(lambda: client.node.store.counts.statistics().bytes <= 0.6 * used_bytes)
         assert (await client.get(zip_of(MODULES[0]))).headers["P2pmods-Source"] == "store"
+
+
+async def test_zip_that_was_fetched_for_peers_stays_if_a_project_needs_it(limited: LimitedStore) -> None:
+    limited.store.traffic.flush()  # An unsaved request would keep the zip too.
+    limited.needed.add(str(zip_of(MODULES[0])))
+    for module in MODULES[:2]:
+        limited.disk_limiter.mark_peer_only(zip_of(module))
+    limited.limit = 1
+    await limited.disk_limiter.evict_peer_only()
+    assert limited.zips == [0, 2, 3, 4]
+
+
+@pytest.mark.slow
+async def test_shared_zip_does_not_make_status_report_a_full_cache(world: World) -> None:
+    async with world.node() as client:
+        await client.file(world.publish(MODULES[0], noise(200_000)), "zip")
+        await client.wait_proven()
+    (world.directory / "linked").hardlink_to(client.node.store.modules / zip_of(MODULES[0]).url_path)
+    async with world.node(disk_limit=DiskLimit(50_000, None)) as client:
+        held = (await client.status())["held"]
+    assert held["bytes"] > held["limit"]
+    assert not held["over"]
