@@ -115,8 +115,9 @@ class BuildScanner:
         new compilers and Git processes, since an old process can become `go` by exec.
         """
         pids = set(psutil.pids())
-        candidates = pids if is_full else pids - self._pids
         self._inspected = {(process, program) for process, program in self._inspected if process.pid in pids}
+        known = {process.pid for process, _ in self._inspected}  # They may have switched to another toolchain.
+        candidates = pids if is_full else (pids - self._pids) | known
         new = {}
         for process in _go_processes(sorted(candidates, reverse=True), include_tool_parents=not is_full):
             program = go_executable(process)

@@ -132,6 +132,7 @@ class BuildWatcher:
             start = time.time_ns()
             is_quiet = not signs.directories and not signs.has_used_clones and scanner.is_current()
             found, missed_since = ([], None) if is_quiet else await trio.to_thread.run_sync(_scan, scanner, signs)
+            directories = detector.directories
             for running in found:
                 detector.watch(temporary_directory(running.command.settings, running.command.environment))
                 downloads = DownloadSettings.of(running.command.settings, self._addresses.matches)
@@ -141,7 +142,10 @@ class BuildWatcher:
                 watched.may_have_used_git |= signs.has_used_clones
             for subscription in tuple(self._subscriptions):
                 await subscription.on_scan(Scan(self._commands, start, missed_since))
-            signs = await self._wait_for_signs(detector, scanner)
+            if detector.directories == directories:
+                signs = await self._wait_for_signs(detector, scanner)
+            else:  # Another build may have started in the new directory before it was watched.
+                signs = Signs([], time.time_ns())
 
     def _default_directories(self) -> tuple[list[Path], Path]:
         """Return the temporary directories and the directory of clones for Go's saved settings. Blocks."""
