@@ -77,6 +77,7 @@ class BanList:
         self._duration = duration
         self._grace = grace
         self._bad_data = bad_data or BadDataBans()
+        self._own_bad_data = BadDataBans()  # The peers of another swarm may have filled the shared table.
         self._until: BoundedDict[str, float] = BoundedDict(MAX_BANS)
         self._history: BoundedDict[str, _History] = BoundedDict(MAX_BANS)
         self._grace_until = -math.inf
@@ -97,6 +98,7 @@ class BanList:
             history.timeout_until = now + BAN_DURATION
         if sent_bad_data:
             self._bad_data.ban(node, now=now)
+            self._own_bad_data.ban(node, now=now)
 
     def unban(self, node: str, *, now: float) -> None:
         """Lift the ban on a peer that is reachable again, unless it sent bad data or was unbanned recently."""
@@ -118,7 +120,7 @@ class BanList:
         return self._until.get(node, now) > now or self.is_banned_for_bad_data(node, now=now)
 
     def is_banned_for_bad_data(self, node: str, *, now: float) -> bool:
-        return self._bad_data.is_banned(node, now=now)
+        return self._bad_data.is_banned(node, now=now) or self._own_bad_data.is_banned(node, now=now)
 
     def avoided(self, *, now: float) -> frozenset[str]:
         """Return the peers to avoid: those that are banned and those that need a relay."""
@@ -129,7 +131,7 @@ class BanList:
 
         Unlike the peers that only need a relay, these may be listed in `Claim.avoid`.
         """
-        return _drop_expired(self._until, now) | self._bad_data.banned(now=now)
+        return _drop_expired(self._until, now) | self._bad_data.banned(now=now) | self._own_bad_data.banned(now=now)
 
     def since_last_ban(self, *, now: float) -> float:
         """Return the seconds since the latest active ban began, assuming its full duration, or math.inf if none."""

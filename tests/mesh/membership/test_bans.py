@@ -134,3 +134,14 @@ def test_bad_data_under_other_keys_evicts_no_ban_and_uses_bounded_memory(monkeyp
     assert bans.banned(now=599) == set("abef")
     bans.ban("g", now=600, sent_bad_data=True)
     assert bans.is_banned_for_bad_data("g", now=600)
+
+
+async def test_a_flood_of_keys_in_one_swarm_leaves_the_bans_of_another_working(monkeypatch) -> None:
+    monkeypatch.setattr("p2pmods.protocol.directory.bans.MAX_BANS", 2)
+    shared = BadDataBans()
+    public, team = (PeerBans("me", frozenset, shared) for _ in range(2))
+    for node in "abc":
+        public.ban(node)
+    team.ban("eve")
+    team.unban("eve")
+    assert team.is_banned_for_bad_data("eve")
