@@ -65,8 +65,8 @@ class Plan:
     """What all seeds have in common. With `has_older`, every second member runs an older version.
 
     Each seed chooses its own `episodes` if they are None, and keeps those with the named `tasks` if there are any.
-    Without `has_outage`, the day ends after the random work. `via` is the route of the twin's member and of one
-    teammate. The others are on the node route.
+    Without `has_outage`, the day ends after the random work, and with `is_short` the outage has only its main checks.
+    `via` is the route of the twin's member and of one teammate. The others are on the node route.
     """
 
     catalog: Catalog
@@ -77,6 +77,7 @@ class Plan:
     tasks: Sequence[str] = ()
     has_outage: bool = True
     via: Via = Via.NODE
+    is_short: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,7 +137,8 @@ def run_day(plan: Plan, base: Path, seed: int) -> Day:
             if plan.episodes is None and not plan.tasks:
                 outage.results += judge_coverage(day.comparisons)
             if plan.has_outage:
-                _run_outage(plan, site, day, outage, rng)
+                run_outage = _run_short_outage if plan.is_short else partial(_run_outage, plan)
+                run_outage(site, day, outage, rng)
             outage.check_privacy()
         except BenchFailed as error:
             outage.results.append(Result(_COMPLETION, "", "the lab", f"line {len(day.history)}", str(error)))
@@ -195,19 +197,46 @@ def _work(plan: Plan, site: Site, day: Workday, rng: random.Random, results: lis
     results.append(Result(TRAFFIC, "whole day", site.twinned.name, "the whole day", excess))
 
 
-def _run_outage(plan: Plan, site: Site, day: Workday, outage: Outage, rng: random.Random) -> None:
-    authors = choose_authors(site, rng)
-    commits = [commit for author in authors for commit in share_commit(site, day, author, rng)]
-    day.install_private_tool(next(author for author in authors if site.via[author] is plan.via))
+def _pause(day: Workday) -> None:
     day.note("everyone", f"is online for {COPY_TIME:.0f} s")
     time.sleep(COPY_TIME)
-    copied = len(day.runs)
-    day.work_late(0 if plan.has_older else _LATE_STEPS)
 
+
+def _cut_off_servers(site: Site, day: Workday, rng: random.Random) -> None:
     for server in Server:
         trouble = Trouble(rng.choice(OUTAGES), server=server)
         day.note("outage", str(trouble))
         site.servers.start(trouble)
+
+
+def _run_short_outage(site: Site, day: Workday, outage: Outage, rng: random.Random) -> None:
+    """Let a CI job repeat one author's work, and then the twin's member, when that author is offline too."""
+    author = site.desktop
+    commits = share_commit(site, day, author, rng)
+    day.run_tool(author)
+    runs = [run for run in day.runs if run.member is author]
+    _pause(day)
+
+    _cut_off_servers(site, day, rng)
+    outage.repeat_in_ci(runs)
+    day.go_to(author, Place.OFFLINE)
+    for commit in commits:
+        outage.build_fetched(commit)
+        outage.build_after_clean(commit)
+    outage.repeat_on_members([(site.twinned, run) for run in runs])
+    outage.check_advice()
+    outage.repeat_on_twin(runs)
+
+
+def _run_outage(plan: Plan, site: Site, day: Workday, outage: Outage, rng: random.Random) -> None:
+    authors = choose_authors(site, rng)
+    commits = [commit for author in authors for commit in share_commit(site, day, author, rng)]
+    day.install_private_tool(next(author for author in authors if site.via[author] is plan.via))
+    _pause(day)
+    copied = len(day.runs)
+    day.work_late(0 if plan.has_older else _LATE_STEPS)
+
+    _cut_off_servers(site, day, rng)
     for member in rng.sample(authors, rng.choice([0, 1, 1, 1, 2])):  # Each route keeps a member who is no author.
         day.go_to(member, Place.OFFLINE)
     commits = [commit for commit in commits if commit.consumer in site.online()]

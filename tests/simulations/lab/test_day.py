@@ -1,4 +1,4 @@
-"""Two short days of the lab's randomized scenario, and a short year on the same machines."""
+"""Three short days of the lab's randomized scenario, and a short year on the same machines."""
 
 from __future__ import annotations
 
@@ -13,8 +13,18 @@ from simulations.lab.day.cache_work import ARRIVES, STAYS_DELETED, CacheTask, Ca
 from simulations.lab.day.catalog import synthetic_catalog
 from simulations.lab.day.company import GITHUB_SSH, SELF_HOSTED_HTTPS, SELF_HOSTED_SSH, Via
 from simulations.lab.day.mishaps import Mishap, Mishaps
-from simulations.lab.day.outage import ADVICE, COPIES, FETCHED, IN_CI, MEMBER_CHECKS, READY
-from simulations.lab.day.runner import make_plan, run_day
+from simulations.lab.day.outage import (
+    ADVICE,
+    AFTER_GET,
+    COPIES,
+    FETCHED,
+    IN_CI,
+    MEMBER_CHECKS,
+    PUBLIC_ON_GIT,
+    READY,
+    WITH_RUN,
+)
+from simulations.lab.day.runner import Plan, make_plan, run_day
 from simulations.lab.day.site import DESKTOP, TWINNED
 from simulations.lab.day.trouble import Kind, Server, Trouble
 from simulations.lab.day.troubled_work import Episode, TroubledWork
@@ -60,9 +70,8 @@ GIT_ROUTE_EPISODES = (
     Mishap(Mishaps.get_tagged_together),
     Mishap(Mishaps.upgrade_to_patch),
     Mishap(Mishaps.override_goproxy),
-    CacheTask(CacheWork.move_tag_and_clean),
-    CacheTask(CacheWork.upgrade_hotfix_after_fetch),
 )
+CACHE_TASKS = (CacheTask(CacheWork.move_tag_and_clean), CacheTask(CacheWork.upgrade_hotfix_after_fetch))
 
 pytestmark = [
     pytest.mark.slow,
@@ -74,13 +83,35 @@ pytestmark = [
 ]
 
 
+def plan_for_two_members(directory: Path) -> Plan:
+    assert GO is not None
+    plan = make_plan(directory / "programs", synthetic_catalog(directory / "catalog", GO), GO, steps=0)
+    checkouts = {name: plan.programs.checkouts[name] for name in (TWINNED, DESKTOP)}
+    return replace(plan, programs=replace(plan.programs, checkouts=checkouts))
+
+
+@pytest.mark.waits
+@pytest.mark.timeout(900)
+def test_a_member_on_the_git_route_matches_go_alone_and_keeps_building_during_an_outage(tmp_path: Path) -> None:
+    episodes = (*GIT_ROUTE_EPISODES, Mishap(Mishaps.mistype_public), CacheTask(CacheWork.move_tag_and_clean))
+    plan = replace(plan_for_two_members(tmp_path), episodes=episodes, via=Via.GIT, is_short=True)
+    day = run_day(plan, tmp_path, SEED)
+    assert not day.failures, day.describe()
+    checks = {result.check for result in day.results}
+    assert checks >= {SAME, SAME_CAUSE, STAYS_DELETED}
+    assert checks >= {FETCHED[Via.GIT], AFTER_GET, PUBLIC_ON_GIT, WITH_RUN, IN_CI, ADVICE}
+    assert count_cases(day.comparisons).keys() == set(Case)
+    assert not any(result.exception for result in day.results)
+    assert {bool(result.failure) for result in day.benefit.baseline} == {True, False}
+
+
 @pytest.mark.long
 @pytest.mark.waits
 @pytest.mark.timeout(1800)
 def test_commands_of_a_working_day_work_during_an_outage_on_both_routes(tmp_path: Path) -> None:
     assert GO is not None
     plan = make_plan(tmp_path / "programs", synthetic_catalog(tmp_path / "catalog", GO), GO, STEPS)
-    day = run_day(replace(plan, episodes=GIT_ROUTE_EPISODES, via=Via.GIT), tmp_path, SEED)
+    day = run_day(replace(plan, episodes=(*GIT_ROUTE_EPISODES, *CACHE_TASKS), via=Via.GIT), tmp_path, SEED)
     assert not day.failures, day.describe()
     checks = {result.check for result in day.results}
     assert checks >= {*MEMBER_CHECKS, IN_CI, READY, COPIES, ADVICE, STAYS_DELETED, ARRIVES}
@@ -93,13 +124,11 @@ def test_commands_of_a_working_day_work_during_an_outage_on_both_routes(tmp_path
     assert all(day.benefit.reported.values())
 
 
+@pytest.mark.long
 @pytest.mark.waits
 @pytest.mark.timeout(900)
-def test_a_member_gets_the_same_results_as_go_alone(tmp_path: Path) -> None:
-    assert GO is not None
-    plan = make_plan(tmp_path / "programs", synthetic_catalog(tmp_path / "catalog", GO), GO, steps=0)
-    programs = replace(plan.programs, checkouts={name: plan.programs.checkouts[name] for name in (TWINNED, DESKTOP)})
-    day = run_day(replace(plan, programs=programs, episodes=EPISODES, has_outage=False), tmp_path, SEED)
+def test_a_member_on_the_node_route_gets_the_same_results_as_go_alone(tmp_path: Path) -> None:
+    day = run_day(replace(plan_for_two_members(tmp_path), episodes=EPISODES, has_outage=False), tmp_path, SEED)
     assert {result.check for result in day.failures} <= {RETRY}, day.describe()  # That check measures time.
     survived = {result.kind for result in day.results if result.check == SAME}
     assert survived >= {Kind.NONE, Kind.SLOW_LOOKUPS, Kind.SLOW_GIT, Kind.GAP}
@@ -115,6 +144,7 @@ def test_a_member_gets_the_same_results_as_go_alone(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.waits
 @pytest.mark.timeout(900)
 def test_a_newcomer_gets_the_modules_of_an_author_who_left_a_year_ago(tmp_path: Path) -> None:
     assert GO is not None
