@@ -237,6 +237,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--shuffle", type=int, metavar="SEED", help="Shuffle the tests and trio's scheduling with this seed."
     )
+    parser.addoption(
+        "--require-namespaces", action="store_true", help="Fail the namespace tests and simulations that would skip."
+    )
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if config.getoption("require_namespaces"):
+        config.pluginmanager.import_plugin("tests.required_namespaces")
 
 
 def pytest_report_header(config: pytest.Config) -> list[str]:

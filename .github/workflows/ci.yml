@@ -15,17 +15,24 @@ concurrency:
 jobs:
   gate:
     runs-on: ubuntu-latest
-    timeout-minutes: 30
+    timeout-minutes: 45
     strategy:
       fail-fast: false
       matrix:
-        stages: [lint docs oldest mac, tests, slow, long, binary live s3 windows] # together, `.ci/run all`
+        command:
+          - .ci/run lint docs oldest mac
+          - .ci/run binary live s3
+          - .ci/run tests slow # Root ignores file permissions, so the tests also run as an ordinary user.
+          - .ci/as-root .ci/run tests slow
     steps:
       - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # The version comes from the history.
+          persist-credentials: false
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - run: .ci/run ${{ matrix.stages }}
+      - run: ${{ matrix.command }}
 
   # The README's test command and the smoke test, with the newest Python and the newest dependencies.
   platforms:

@@ -11,7 +11,7 @@ permissions:
 jobs:
   build:
     runs-on: ubuntu-22.04 # The binary needs a C library at least as new as this system's.
-    timeout-minutes: 60
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v5
         with:
@@ -20,7 +20,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - run: .ci/release "$GITHUB_REF_NAME"
+      - run: .ci/as-root .ci/release "$GITHUB_REF_NAME"
       - uses: actions/upload-artifact@v4
         with:
           name: release

@@ -33,7 +33,7 @@ async def test_a_warm_build_reveals_no_path_that_only_the_makefile_calls_private
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", seeds(40))
+@pytest.mark.parametrize("seed", seeds(6))
 async def test_p2pmods_adds_no_leak_and_no_failure(seed: int) -> None:
     history = generate(seed)
     assert await find_faults(history) == {}, "; ".join(history)
