@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 import hypothesis
 import pytest
 import structlog
+import trustme
 
 from p2pmods.base import suggested_commands
 from p2pmods.base.concurrency import supervision
@@ -30,6 +31,7 @@ from p2pmods.mesh.discovery import network_watch
 from p2pmods.mesh.team import document_sync
 from p2pmods.mesh.transfer import streaming_gate
 from p2pmods.proxy.fetch.prefetch import Prefetcher
+from p2pmods.sources.upstream.net import tls
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.vcs.client import VersionControl
 from tests.clocks import IdleClock
@@ -154,6 +156,26 @@ def _isolate_s3(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:9")
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "unused")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "unused-secret")
+
+
+@pytest.fixture(scope="session")
+def _unused_authority(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    file = tmp_path_factory.mktemp("roots") / "unused.pem"
+    trustme.CA().cert_pem.write_to_path(file)
+    return file
+
+
+@pytest.fixture(autouse=True)
+def _hide_system_roots(
+    request: pytest.FixtureRequest, _unused_authority: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Replace the system's root certificates, which only the live tests need, and each new client is slow to load."""
+    if not request.node.get_closest_marker("live"):
+        monkeypatch.setattr(tls, "_SYSTEM_FILES", (str(_unused_authority),))
+        monkeypatch.setattr(tls, "_SYSTEM_DIRECTORIES", ())
+        for name, path in {"SSL_CERT_FILE": _unused_authority, "SSL_CERT_DIR": _unused_authority.parent}.items():
+            if name in os.environ:
+                monkeypatch.setenv(name, str(path))
 
 
 @pytest.fixture(autouse=True)

@@ -66,10 +66,10 @@ def fill_cache(world: World, directory: Path) -> None:
     ("first", "second", "source", "trusts_ann"),
     [
         ("mod", "zip", "origin", False),
-        ("zip", "mod", "origin", True),
+        pytest.param("zip", "mod", "origin", True, marks=pytest.mark.long),
         ("mod", "zip", "module cache", True),
-        ("zip", "mod", "module cache", False),
-        ("mod", "zip", "member", False),
+        pytest.param("zip", "mod", "module cache", False, marks=pytest.mark.long),
+        pytest.param("mod", "zip", "member", False, marks=pytest.mark.long),
         ("zip", "mod", "member", True),
     ],
 )

@@ -103,6 +103,7 @@ def strace(faults: dict[str, str]) -> list[str]:
     return command
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_kill_at_every_disk_system_call_leaves_a_consistent_store(template: Path) -> None:
     outcomes, _ = break_commits(template, "kills", *strace(dict.fromkeys(IDLE_CALLS, "signal=KILL")))

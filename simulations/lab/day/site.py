@@ -209,7 +209,8 @@ def open_site(
     if look_path("nft", os.environ) is None:
         raise BenchFailed("cannot find the `nft` command")
     environ = base_environ(programs.go)
-    inherited = {"PATH": environ["PATH"]}
+    # Loading the system's root certificates would be most of the CPU time of each Git command.
+    inherited = {"PATH": environ["PATH"], "GIT_SSL_CAPATH": str(base / "no-roots")}
     if sys.dont_write_bytecode:  # The laptops need bytecode to start quickly, but it can be elsewhere.
         inherited["PYTHONPYCACHEPREFIX"] = str(base.with_name("bytecode"))
     repositories = base / "repositories"
@@ -226,6 +227,7 @@ def open_site(
         (base / "modules" / OTHER_PROXY).symlink_to(".")
         lab.router.run("nft", _HOME_FIREWALL)
         repositories.mkdir()
+        Path(inherited["GIT_SSL_CAPATH"]).mkdir()
         logins = Logins(repositories, ssh)
         machines = {}
         name_servers = []

@@ -29,6 +29,7 @@ def clock_errors(monkeypatch):
     return errors
 
 
+@pytest.mark.first_variant
 @pytest.mark.parametrize("wrong", [["bob"], ["ann", "bob"]], ids=["one", "all"])
 async def test_catalogs_are_exchanged_again_once_the_clocks_are_back(world, cluster, clock_errors, wrong):
     MACHINE.set("ann")

@@ -102,6 +102,7 @@ async def course(sandbox, go_command, monkeypatch):
     return course
 
 
+@pytest.mark.first_variant
 @pytest.mark.parametrize("first", [".", "ex1"])
 async def test_exercises_and_solutions_work_offline(course, first):
     await course.module(first, "web", then="go get example.com/web")

@@ -76,6 +76,7 @@ class TakeOver:
             )
 
 
+@pytest.mark.first_variant
 @pytest.mark.parametrize("network", NETWORKS)
 def test_losing_the_fetcher_costs_one_more_download(network: str) -> None:
     # The seed selects the cluster and the failure, so each network starts at another one.

@@ -114,6 +114,7 @@ def test_every_reachable_node_is_seen_alive_in_the_end(
     cluster.settle(within=200)
 
 
+@pytest.mark.long
 @settings(max_examples=4, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.integers(0, 1000), conditions, st.lists(steps, max_size=5), st.booleans())
 def test_the_same_seed_gives_the_same_trace(

@@ -118,6 +118,7 @@ def test_nodes_that_stall_often_do_not_declare_healthy_ones_dead() -> None:
     assert not [h for h in cluster.events(Died) if h.event.node_id in healthy]
 
 
+@pytest.mark.first_variant
 @pytest.mark.parametrize("links", [True, False])
 @pytest.mark.parametrize("seed", seeds(2))
 def test_five_percent_loss_kills_no_node(seed: int, *, links: bool) -> None:

@@ -23,6 +23,7 @@ def have_namespaces() -> bool:
     )
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.go
 @pytest.mark.skipif(shutil.which("unshare") is None, reason="no network namespaces")

@@ -142,6 +142,7 @@ async def check_on(user: Machine, own_file: Path) -> None:
     assert (await settings(user, user.goenv), user.node()) == (go, node)
 
 
+@pytest.mark.first_variant
 @pytest.mark.usefixtures("impatient")
 @pytest.mark.parametrize("seed", seeds(6))
 async def test_on_leaves_nothing_to_repair_and_uninstall_leaves_the_users_settings(machine: Any, seed: int) -> None:

@@ -60,6 +60,7 @@ async def try_go(environ, line):
     return done.returncode, done.stderr.decode()
 
 
+@pytest.mark.first_variant
 @needs_linux
 @pytest.mark.go
 @pytest.mark.slow
