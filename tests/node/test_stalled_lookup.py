@@ -28,7 +28,8 @@ async def test_a_lookup_restarts_the_stalled_tile_that_it_waits_for(world):
 
 @on_linux
 @pytest.mark.limits(upstream=UpstreamLimits(connect_timeout=0.4, unresponsive_timeout=0.3))
-async def test_get_does_not_wait_for_an_info_file_during_an_outage(world, monkeypatch):
+@pytest.mark.parametrize("kind", ["info", "mod"])
+async def test_get_does_not_wait_for_metadata_outside_go_sum_during_an_outage(world, monkeypatch, kind):
     with unresponsive_listener() as host:
         async with world.node(upstream=url_of(host)) as node:
             await node.file(WIDGET, "mod")
@@ -36,8 +37,8 @@ async def test_get_does_not_wait_for_an_info_file_during_an_outage(world, monkey
             waits = []
             monkeypatch.setattr(Search, "allow_upstream_again", lambda _search: waits.append(True))
             get = await Command.begin(node, "", [], uses_reserve=True)
-            assert await get.get(WIDGET, "info") == 503
+            assert await get.get(WIDGET, kind) == 503
             assert not waits
             build = await Command.begin(node, "", [])
-            await build.get(WIDGET, "info")
+            await build.get(WIDGET, kind)
             assert waits

@@ -462,7 +462,8 @@ class Fetcher:
             return False
         context = current_context()
         is_preparing = context.uses_reserve  # as `p2pmods get` is, which also requests files that no build reads
-        if is_info and is_preparing and self._upstream.state.is_down and self._upstream.reachability.has_outage:
+        is_optional = is_info or (key.kind is FileKind.MOD and search.request.h1 is None)  # go.sum omits it
+        if is_optional and is_preparing and self._upstream.state.is_down and self._upstream.reachability.has_outage:
             return False
         return has_waiting_client() and context.purpose.may_prompt
 
