@@ -153,6 +153,7 @@ def contents(directory: Path) -> dict[Path, bytes]:
 
 @pytest.mark.slow
 @pytest.mark.long
+@pytest.mark.waits
 @pytest.mark.go
 @pytest.mark.timeout(600)
 async def test_three_laptops_on_generated_repositories(tmp_path: Path) -> None:
