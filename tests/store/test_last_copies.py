@@ -141,6 +141,8 @@ async def test_a_damaged_copy_stops_counting_and_can_be_replaced(store, clock, a
         elif noticed_by == "verify":
             assert list(store.find_damaged([file])) == [ZIP]
         else:
+            if how == "flipped" and not fs.HAS_CTIME:  # Only a scrub finds a change that leaves no trace in `stat`.
+                os.utime(file.path, (DAY, DAY))
             assert (await store.get(ZIP), store.pinned.find(ZIP, file.h1)) == (None, None)
         assert inventory.version != version
         assert not counts(store, file)

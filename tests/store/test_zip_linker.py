@@ -131,6 +131,7 @@ async def test_random_history_agrees_with_the_inodes_on_disk(tmp_path: Path, dat
         store.close()
 
 
+@pytest.mark.xfail("WINEPREFIX" in os.environ and os.name == "nt", reason="Wine replaces no open file", strict=True)
 def test_linking_disturbs_no_reader_and_causes_no_second_read(store: Store, cache: ModuleCache) -> None:
     stored, path = put(store, ZIP), add_file(cache, ZIP)
     scanner = store.scanner(cache)

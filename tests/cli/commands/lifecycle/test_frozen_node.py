@@ -49,6 +49,7 @@ def data(home, monkeypatch):
     monkeypatch.setenv("P2PMODS_MESH", "false")
     monkeypatch.setenv("P2PMODS_LISTEN", f"127.0.0.1:{free_port()}")
     monkeypatch.setattr(type(managers.service_manager()), "is_available", lambda _self: False)
+    monkeypatch.setattr(lifecycle, "is_in_temporary_cache", lambda _prefix: False)  # Wine's Python is in ~/.cache.
     yield home / "data"
     lifecycle.remove_service()
 
