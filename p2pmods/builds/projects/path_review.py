@@ -25,7 +25,7 @@ from p2pmods.builds.projects.known_caches import caches_of
 from p2pmods.builds.projects.licenses import is_open_source, unlicensed_in_vendor
 from p2pmods.builds.projects.registry import has_proxy
 from p2pmods.config.values.private_lists import PrivateLists, has_sumdb_mark, narrow, orders_of
-from p2pmods.config.values.proxy_order import ProxyOrder
+from p2pmods.config.values.proxy_order import UPSTREAM, ProxyOrder
 from p2pmods.config.values.team_patterns import subtract_patterns
 from p2pmods.go.gocmd.build_scripts import scripted_patterns
 from p2pmods.go.gomod.info import MAX_INFO, parse_info
@@ -156,7 +156,7 @@ class PathReview:
         steps = self._privacy.project_proxies(settings)
         return (*(lists for lists in private if not lists.order), PrivateLists(order=ProxyOrder(steps, steps)))
 
-    def record_get(self, directory: str, paths: Iterable[str], private: Sequence[PrivateLists]) -> None:
+    def record_get(self, directory: str, paths: Iterable[str], private: Sequence[PrivateLists], goproxy: str) -> None:
         """Confirm the settings with which `p2pmods get` has just used a project, whose go.sum has `paths`."""
         paths = set(paths)
         if (known := self._projects.find(directory)) is not None:
@@ -165,6 +165,9 @@ class PathReview:
             unknown = self._unknown({path for path in paths if not any(lists.hides(path) for lists in private)})
             trusted = self._without_cloned(unknown, copies)
             self._privacy.assume_public(trusted)
+            extends_upstream = UPSTREAM in self._privacy.project_proxies(known.settings.private)
+            if self._privacy.is_exported(goproxy) and not extends_upstream:  # It replaces its earlier value.
+                private = self._privacy.with_lasting_order(private)
             # A closed-source clone that no pattern explains shows that these are not the real settings.
             if all(any(copies.licenses(path)) for path in unknown - trusted):
                 self._confirm(known, known.settings.private, private)
@@ -177,7 +180,8 @@ class PathReview:
             not order.is_saved and (has_proxy(order) or not known.is_confirmed) for order in orders_of(command)
         )
         marks = [lists for lists in (command if has_own_order else known.settings.private) if lists.order]
-        self._projects.confirm(known.directory, [*(lists for lists in patterns if not lists.order), *marks])
+        private = [*(lists for lists in patterns if not lists.order), *marks]
+        self._projects.confirm(known.directory, self._privacy.with_lasting_order(private))
 
     def _review_projects(self) -> None:
         projects = self._projects.all()

@@ -182,6 +182,7 @@ class Privacy:
         self._sessions = sessions
         self._is_verified = is_verified
         self._go = go
+        self._is_running = listen is not None
         self._from_go = tuple(key for key in KEYS if config.origins[key].startswith("go env"))
         self._explicit_keys = frozenset(KEYS[1:]).difference(
             self._from_go, (key for key in KEYS if config.origins[key] == "private")
@@ -233,6 +234,16 @@ class Privacy:
         if order.whole == reading.order.whole == (UPSTREAM,):
             return patterns
         return (*patterns, PrivateLists(order=order if is_go else replace(order, untried=order.whole)))
+
+    def with_lasting_order(self, private: Sequence[PrivateLists]) -> tuple[PrivateLists, ...]:
+        """Return the lists to confirm for a project, with the proxies that only this process's environment names."""
+        steps = self._upstream.exported_proxies(self.upstream(), is_running=self._is_running)
+        if not steps or any(order.whole != (UPSTREAM,) for order in orders_of(private)):
+            return tuple(private)
+        return (*(lists for lists in private if lists.order is None), PrivateLists(order=ProxyOrder(steps)))
+
+    def is_exported(self, goproxy: str) -> bool:
+        return self._upstream.is_exported(goproxy, self.upstream())
 
     def project_proxies(self, project_lists: Iterable[PrivateLists]) -> Steps:
         """Return the GOPROXY entries that background work follows for a project."""

@@ -111,6 +111,24 @@ class UpstreamChooser:
             return ProxyOrder((*before, *after), after)
         return ProxyOrder((*before, UPSTREAM, *(after if _urls(after) else ())))
 
+    def exported_proxies(self, upstream: Steps, *, is_running: bool) -> Steps:
+        """Return the list in this process's GOPROXY variable if the upstream stands for it, unlike a later node's.
+
+        An explicit upstream overrides the variable for good, but only if a node was started with both.
+        """
+        goproxy = self._first.get("GOPROXY", "")
+        steps = self._proxies(goproxy)
+        is_saved = goproxy == self._first.saved.get("GOPROXY")
+        if is_saved or not steps or steps[0].kind == "off" or self.is_default(steps[0]):
+            return ()
+        if self._is_explicit:
+            return () if is_running or not _urls(steps) or self._read(goproxy).uses_node else steps
+        return steps if self._record is None and steps == upstream else ()
+
+    def is_exported(self, goproxy: str, upstream: Steps) -> bool:
+        """Return whether a command has the GOPROXY variable from which this running node took its upstream."""
+        return goproxy == self._first.get("GOPROXY") and bool(self.exported_proxies(upstream, is_running=True))
+
     def is_default(self, step: ProxyStep) -> bool:
         """Return whether `step` is Go's default proxy, which is public."""
         return step.redacted.rstrip("/") in _urls(self._read(self._first.default_goproxy).proxies)

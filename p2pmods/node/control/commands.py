@@ -191,6 +191,8 @@ async def _edit_projects(node: CommandTarget, request: ControlRequest) -> object
     private = body.private_lists()
     if node.commands.privacy is not None:
         private = node.commands.privacy.with_order(private, body.goproxy())
+        if action == "add":
+            private = node.commands.privacy.with_lasting_order(private)
     settings = BuildSettings(private, body.toolchain())
     sums = await body.go_sum() or GoSum({})
     needs = await trio.to_thread.run_sync(Needs.of, sums, await body.modules("selected", default=[]))

@@ -64,7 +64,9 @@ async def _open(node: NodeServices, request: ControlRequest) -> OpenedSession:
         if body.flag("uses_reserve") and not is_offline:  # This is `p2pmods get`.
             paths = (module.path for module, _ in pins.modules)
             with suppress(StoreError):
-                await trio.to_thread.run_sync(node.path_review.record_get, body["project"], paths, private)
+                await trio.to_thread.run_sync(
+                    node.path_review.record_get, body["project"], paths, private, body.goproxy()
+                )
             private = await trio.to_thread.run_sync(node.path_review.with_known_settings, body["project"], private)
     process = body.get("process")
     session = node.sessions.open(

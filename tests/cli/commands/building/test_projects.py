@@ -5,14 +5,18 @@ from __future__ import annotations
 import json
 import os
 import time
+from functools import partial
 
 import pytest
 import trio
 
 from p2pmods.config.state.joined_swarms import format_invite
+from p2pmods.node.limits import NodeLimits
+from p2pmods.node.run import run_node
 from p2pmods.store.module_cache import ModuleCache
+from p2pmods.testing.upstream import FakeUpstream
 from simulations.virtual.git_repos import GitHost
-from tests.builds.projects.samples import write_files
+from tests.builds.projects.samples import QUICK, write_files
 from tests.cli.commands.machines import SECRET, TEAM
 from tests.cli.runner import is_one_error
 from tests.cli.sandbox import COLOR, GREET, NEWER, USES_NODE, Sandbox
@@ -235,3 +239,29 @@ async def test_add_records_the_goproxy_of_its_shell(home):
         )
     assert added.status == 0, added.err
     assert "/company" in (sandbox.data / "projects.json").read_text()
+
+
+@pytest.mark.slow
+@pytest.mark.go
+@pytest.mark.parametrize(
+    ("command", "is_explicit"), [("projects add", True), ("projects add", False), ("get .", False)]
+)
+async def test_an_exported_goproxy_still_applies_under_a_node_with_another_upstream(
+    home, monkeypatch, command, is_explicit
+):
+    sandbox = Sandbox(home)
+    (sandbox.data / "modules").mkdir(parents=True)
+    former, company = (FakeUpstream(sumdb=sandbox.log.respond) for _ in range(2))
+    async with sandbox.upstream.running(), former.running(), company.running():
+        shell = {"GONOSUMDB": GREET.path, "P2PMODS_UPSTREAM": sandbox.upstream.url if is_explicit else ""}
+        for proxy in (former, company):
+            proxy.files.update(sandbox.upstream.files)
+            result = await sandbox.p2pmods(*command.split(), cwd=sandbox.project(GREET), GOPROXY=proxy.url, **shell)
+            assert result.status == 0, result.err
+        sandbox.project(NEWER)
+        monkeypatch.setattr("tests.cli.thread_nodes.run_node", partial(run_node, limits=NodeLimits(projects=QUICK)))
+        servers = sandbox.upstream, former, company
+        with sandbox.node(P2PMODS_REPLICATE="auto"):
+            asked = await wait_until(lambda: [item for item in servers if NEWER.version in str(item.requests)])
+    assert asked == [company]
+    assert GREET.path not in str(sandbox.upstream.requests)
