@@ -13,6 +13,7 @@ from tests.mesh import private_modules
 from tests.mesh.private_modules import INFO, LIB, fetch_statuses, start_author
 from tests.mesh.team.administration import create, join, remove, start, wait_whole
 from tests.mesh.team.rotation import team_mesh
+from tests.polling import wait_until
 from tests.sessions import command, go_sum
 from tests.store.module_caches import fill_module_cache
 from tests.world import zip_h1
@@ -41,8 +42,10 @@ async def start_team(cluster, **members):
 
 
 async def copy(world, client):
+    """Copy the zip. As in background work, that may take another attempt while links reconnect after a rotation."""
     fetcher = client.node.fetcher._peers.private_modules
-    assert await fetcher.copy(fetcher.mesh_for(LIB.path), ZIP, zip_h1(LIB, world.zips[LIB]), client.node.foreground)
+    h1 = zip_h1(LIB, world.zips[LIB])
+    await wait_until(lambda: fetcher.copy(fetcher.mesh_for(LIB.path), ZIP, h1, client.node.foreground))
 
 
 async def works_without_go_sum(client):
