@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import random
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
+import trio
 
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.config.values.private_lists import decode_lists
@@ -18,6 +21,7 @@ from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults
 from simulations.virtual.git_repos import git
 from tests.builds.projects.samples import add_project, project_files, wait_summary, write_files
+from tests.cli.runner import p2pmods_in_process
 from tests.go_commands import go
 from tests.polling import wait_until
 from tests.scripts import require_git
@@ -200,3 +204,17 @@ def test_a_team_learns_that_an_earlier_proxy_bypasses_its_rules(tmp_path, earlie
     write_files(tmp_path, {"env": f"GOPROXY={earlier}{url}\n"})
     context = Mock(environ={"GOENV": str(tmp_path / "env")}, url=url, config=Mock(data=tmp_path))
     assert own_route(context, Mock(team=lambda _name: None), "team").uses_node == (not earlier)
+
+
+@pytest.mark.go
+async def test_the_check_command_reports_its_goproxy_to_the_node(world):
+    shop = write_files(world.directory / "shop", project_files(world, world.publish()))
+    async with open_cluster(world) as cluster:
+        peer = await cluster.start("peer")
+        node = await cluster.start("node", peer)
+        await get(peer, WIDGET, "")
+        await wait_offered(node)
+        for earlier in ("http://127.0.0.1:9,", ""):
+            shell = {"GOPROXY": earlier + node.node.url, "P2PMODS_DATA": str(node.node.config.data), "CI": "true"}
+            done = await trio.to_thread.run_sync(partial(p2pmods_in_process, "check", "--json", shop, env=shell))
+            assert bool(json.loads(done.out)["holders"]) == (not earlier)

@@ -7,15 +7,20 @@ import os
 import random
 from contextlib import closing
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.base.errors import StoreError
 from p2pmods.builds.projects.cache_writer import CacheWriter
 from p2pmods.builds.projects.inventory import Inventory
 from p2pmods.config.policy.marks import VersionRefused
 from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.node.control.last_copy_report import last_copy_report
 from p2pmods.protocol.replication.needs import Need
+from p2pmods.protocol.transfer.witness_messages import MAX_WITNESSES, Witness
+from p2pmods.proxy.fetch.peers.unsigned_versions import unwitnessed_hashes, was_received
 from p2pmods.store.datadir import fs
 from p2pmods.store.files import file_proxy
 from p2pmods.store.index.audit_rotation import rotate_audit
@@ -294,3 +299,67 @@ def test_a_module_with_many_pseudo_versions_is_not_listed_again_for_each(store, 
     assert not path.with_name("list").exists(), "an outdated list would make `go` choose an old version"
     store.close()
     assert path.with_name("list").read_text().split() == versions
+
+
+def add_witnesses(store, file, *witnesses):
+    store.witnesses.add(file.key, file.h1, witnesses, lambda node: node == "ann", is_synced=True)
+
+
+def test_a_saved_statement_about_another_file_is_ignored(store):
+    file, signer = pin(store, ZIP), Ed25519PrivateKey.generate()
+    valid, replayed = (Witness("ann").signed(subject, file.h1, signer) for subject in (ZIP, MOD))
+    add_witnesses(store, file, valid, replayed)
+    assert store.witnesses.read(ZIP, file.h1) == [valid]
+
+
+def test_removed_witnesses_do_not_displace_a_trusted_one(store):
+    file = pin(store, ZIP)
+    add_witnesses(store, file, *(Witness(f"removed{number}") for number in range(MAX_WITNESSES)))
+    add_witnesses(store, file, Witness("ann"))
+    assert Witness("ann") in store.witnesses.read(ZIP, file.h1)
+
+
+@pytest.mark.posix("directories can be synced")
+def test_witnesses_are_synced(store, synced):
+    add_witnesses(store, pin(store, ZIP), Witness("ann"))
+    path = store.witnesses.path(WIDGET)
+    assert synced[-2:] == [path.stat().st_ino, path.parent.stat().st_ino]
+
+
+def test_witnesses_stay_until_the_last_file_is_evicted(store):
+    mod, last = pin(store, MOD), pin(store, ZIP)
+    add_witnesses(store, last, Witness("ann"))
+    for file, remaining in ((mod, [Witness("ann")]), (last, None)):
+        assert store.evict_pinned(file, "full", last_used=store.pinned.last_used(file))
+        assert store.witnesses.read(ZIP, last.h1) == remaining
+
+
+def test_a_removed_members_copy_contradicts_no_other(store):
+    trusted = pin(store, ZIP)
+    pin(store, ZIP, "other", replace(ANN, id="removed"))
+    policy = Mock(access=Mock(may_sign=lambda node: node == "ann"))
+    assert unwitnessed_hashes(store, policy, ZIP) == {trusted.h1}
+
+
+def test_a_teammates_copy_without_its_witnesses_does_not_pass_for_our_own(store):
+    files = pin(store, ZIP), put(store, ZIP, note="own")
+    assert [was_received(store, ZIP, file.h1) for file in files] == [True, False]
+
+
+def test_an_unreadable_file_is_replaced_only_by_the_same_content(store, monkeypatch):
+    file = put(store, ZIP)
+    with monkeypatch.context() as patch:
+        patch.setattr(fs, "pread", fail_with_io_error)
+        store.find_damaged([file])
+        with pytest.raises(StoreError, match="other content"):
+            put(store, ZIP, note="moved")
+        put(store, ZIP)
+    assert store.filter_stored([ZIP]) == {ZIP}
+
+
+def test_the_list_to_export_has_the_needed_content_of_a_moved_tag(store):
+    for file in [pin(store, ZIP, note) for note in ("old", "new")]:
+        commands = Mock(store=store)
+        copies = commands.projects.last_copies
+        copies.needed.return_value = copies.only_here.return_value = [Need(str(ZIP), file.h1)]
+        assert last_copy_report(commands, None)["go_sum"].split() == [WIDGET.path, WIDGET.version, file.h1]

@@ -251,3 +251,24 @@ def test_file_that_the_node_could_not_control_is_not_linked(store: Store, cache:
         os.chown(path, 1, 1)
     link_all(store, cache)
     assert path.stat().st_nlink == 1
+
+
+def test_link_into_the_quarantine_does_not_count_as_shared_space(store: Store, cache: ModuleCache) -> None:
+    path = add_file(cache, ZIP)
+    store.commit(verified(ZIP, content_of(ZIP)), path)
+    store.quarantine(ZIP, "suspected")
+    stored = store.commit(verified(ZIP, content_of(ZIP)), path)
+    fs.unlink(path)
+    store.linked.count()
+    assert (stored.path.stat().st_nlink, store.linked.bytes) == (2, 0)
+
+
+def test_zip_is_not_separated_on_a_full_disk(
+    store: Store, cache: ModuleCache, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stored, path = put(store, ZIP), add_file(cache, ZIP)
+    link_all(store, cache)
+    store.vanished.add([str(ZIP)])
+    monkeypatch.setattr(zip_linker, "is_low_on_space", lambda _directory: True)
+    link_all(store, cache)
+    assert stored.path.samefile(path)

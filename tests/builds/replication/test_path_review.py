@@ -7,6 +7,8 @@ import shutil
 import pytest
 import trio
 
+from p2pmods.builds.projects.limits import SessionLimits
+from p2pmods.builds.sessions.go_sessions import GoSessions
 from p2pmods.cli.client.stopped_node import StoppedNode
 from p2pmods.cli.report.projects import project_lines
 from p2pmods.go.gomod.module import ModuleVersion
@@ -184,3 +186,42 @@ async def test_a_stopped_node_reports_the_withheld_paths_too(world, cluster, des
     await cluster.stop(node)
     report = await trio.to_thread.run_sync(StoppedNode(node.node.config.data).get, "projects")
     assert [item["withheld"] for item in report["projects"]] == [1]
+
+
+@pytest.fixture
+def reviewed(monkeypatch):
+    """The commands whose settings the node has finished reviewing."""
+    sessions, plan_prefetch = [], GoSessions._plan_prefetch
+
+    async def plan_and_record(self, session, *arguments, **options):
+        await plan_prefetch(self, session, *arguments, **options)
+        sessions.append(session)
+
+    monkeypatch.setattr(GoSessions, "_plan_prefetch", plan_and_record)
+    return sessions
+
+
+@pytest.mark.go
+@pytest.mark.limits(sessions=SessionLimits(identify_grace=0))
+@pytest.mark.parametrize("is_warm", [False, True])
+async def test_a_go_mod_from_the_nodes_cache_confirms_but_an_info_does_not(world, reviewed, is_warm):
+    shop = project(world, [world.publish()])
+    async with world.node() as node:
+        await node.file(WIDGET, "mod")
+        await node.wait_proven()
+        if is_warm:
+            await go(node, shop, "mod graph", GOPROXY=world.upstream.url)
+        await go(node, shop, "list -m all")
+        await wait_until(lambda: reviewed)
+        assert node.node.commands.projects.projects.find(str(shop)).is_confirmed != is_warm
+
+
+@pytest.mark.go
+async def test_a_later_download_confirms_new_patterns(world, reviewed):
+    async with world.node() as node:
+        shop = await add_project(world, node, world.publish())
+        await go(node, shop, "mod download", GOPRIVATE="corp.example")
+        await wait_until(lambda: reviewed)
+        await add_project(world, node, WIDGET, action="use")  # a plain, warm build
+        known = node.node.commands.projects.projects.find(str(shop))
+        assert any(lists.hides(SECRET.path) for lists in known.settings.private)

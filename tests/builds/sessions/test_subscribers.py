@@ -315,3 +315,12 @@ async def test_projects_have_no_subscriber_unless_they_are_kept(laptop):
     async with laptop.running("build") as build:
         await wait_until(lambda: BuildCache.follow.called and laptop.periods_of(build))
     assert (len(laptop.subscriptions), laptop.recorded) == (1, [])
+
+
+async def test_build_that_never_connects_leaves_its_project_its_goproxy(laptop):
+    await laptop.start(has_build_cache=False)
+    company = "http://127.0.0.1:9"
+    async with laptop.running("build", GOPROXY=f"{company},{laptop.node.url}") as build:
+        await wait_until(lambda: build in laptop.recorded)
+    known = laptop.node.commands.projects.projects.find(str(build))
+    assert laptop.node.commands.privacy.project_proxies(known.settings.private)[0].url == company

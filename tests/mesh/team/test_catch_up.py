@@ -281,3 +281,11 @@ def test_damaged_or_outdated_roster_admits_nobody(tmp_path: Path, damage: dict[s
     path = roster_path(tmp_path, SWARM.name)
     path.write_text(json.dumps(json.loads(path.read_text()) | damage))
     assert read_roster(tmp_path, SWARM) == Roster(SWARM)
+
+
+def test_expired_member_that_returns_keeps_its_name() -> None:
+    roster = Roster(SWARM)
+    roster.seen(NODES[0], "ann", (), now=0)
+    roster.expire(now=MEMBER_TTL)
+    roster.seen(NODES[0], "", (), now=MEMBER_TTL)
+    assert roster.members[NODES[0]].name == "ann"

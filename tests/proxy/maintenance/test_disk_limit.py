@@ -25,12 +25,14 @@ from p2pmods.proxy.maintenance.limits import MaintenanceLimits
 from p2pmods.store.deletion_rule import TEAM_WATER, Backup, Demand, Interest
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
+from p2pmods.store.trust.evidence import Pin, Source, SourceKind
+from p2pmods.store.trust.file_verification import ExpectedHash, admit
 from tests.builds.projects.samples import add_project
 from tests.mesh.link_traffic import record_link_traffic
 from tests.mesh.samples import captured_log
 from tests.polling import wait_until
 from tests.store.opening import open_store
-from tests.store.samples import put_all
+from tests.store.samples import content_of, put_all, verified
 from tests.world import limits_of, noise, open_cluster, wait_offered, wait_until_connected
 
 if TYPE_CHECKING:
@@ -605,3 +607,36 @@ async def test_shared_zip_does_not_make_status_report_a_full_cache(world: World)
         held = (await client.status())["held"]
     assert held["bytes"] > held["limit"]
     assert not held["over"]
+
+
+def store_oldest_from(limited: LimitedStore, kind: SourceKind) -> None:
+    """Replace the least recently used zip with one from another source."""
+    key = zip_of(MODULES[0])
+    checked = verified(key, content_of(key)).file
+    file = admit(checked, Source(kind, "other", 1000.0), [ExpectedHash(checked.h1 or "", Pin("go.sum"))])
+    limited.store.quarantine(key, "replaced")
+    limited.store.commit(file, content_of(key))
+    limited.fill()
+
+
+@pytest.mark.parametrize("kind", [SourceKind.PEER, SourceKind.MODULE_CACHE, SourceKind.VCS])
+async def test_private_copy_outlasts_newer_zips_from_an_unreachable_proxy(
+    limited: LimitedStore, kind: SourceKind
+) -> None:
+    store_oldest_from(limited, kind)
+    limited.is_offline = True
+    limited.limit_to_evict(2)
+    await limited.disk_limiter.check()
+    assert limited.zips == [0, 3, 4]
+
+
+@pytest.mark.parametrize("reason", ["from Git", "vanished"])
+async def test_upstream_is_no_backup_for_a_zip_that_it_may_not_have(limited: LimitedStore, reason: str) -> None:
+    if reason == "vanished":
+        limited.store.vanished.add([str(zip_of(MODULES[0]))])
+    else:
+        store_oldest_from(limited, SourceKind.VCS)
+    limited.limit_to_evict(2)
+    await limited.disk_limiter.check()
+    assert limited.zips == [0, 3, 4]
+    assert zip_of(MODULES[0]) not in limited.probed

@@ -6,10 +6,13 @@ import json
 import os
 import time
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
 import trio
 
+from p2pmods.base.errors import StoreError
+from p2pmods.builds.projects.reports import ProjectReports
 from p2pmods.config.state.joined_swarms import format_invite
 from p2pmods.node.limits import NodeLimits
 from p2pmods.node.run import run_node
@@ -88,6 +91,11 @@ async def test_commands_name_vanished_versions_and_resting_projects_without_a_no
             assert fact in result.out
         assert ("(resting)" in result.out) == (command[0] != "check")  # A check is a use.
         assert str(NEWER) not in result.out  # No project needs it.
+    report = json.loads((await sandbox.p2pmods("check", "--json", project)).out)
+    assert [item["module"] for item in report["vanished"]] == [GREET.path]
+    monkeypatch.setattr(ProjectReports, "vanished", Mock(side_effect=StoreError("the disk has failed")))
+    unknown = await sandbox.p2pmods("check", "--json", project)
+    assert (unknown.status, json.loads(unknown.out)["vanished"]) == (0, None)
 
 
 async def readiness(sandbox, project, **env):

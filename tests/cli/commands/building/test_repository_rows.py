@@ -83,3 +83,15 @@ async def test_the_current_project_is_named_until_it_is_kept(home, sandbox, monk
     assert "resting" in await note(tree / "api")
     await sandbox.p2pmods("projects", "remove", top)
     assert "removed" in await note(tree / "api", "status")
+
+
+async def test_a_ci_job_is_not_told_to_add_its_project(sandbox):
+    for value, is_told in (("true", False), ("false", True)):
+        assert ("is not kept" in (await sandbox.p2pmods("projects", cwd=sandbox.project(), CI=value)).out) == is_told
+
+
+async def test_an_added_project_is_not_kept_without_replication(sandbox):
+    async with sandbox.upstream.running():
+        with sandbox.node(P2PMODS_REPLICATE="off"):
+            await sandbox.p2pmods("projects", "add", sandbox.project())
+            assert "keeps no projects" in (await sandbox.p2pmods("status", cwd=sandbox.project())).out

@@ -92,6 +92,7 @@ def test_only_the_modules_that_go_would_get_from_git_are_tried(user):
     (home / "go.work").write_text("go 1.21\nuse .\nuse ./tool\nreplace github.com/corp/local => ./local\n")
     (row,) = doctor(user)
     assert "cannot read github.com/corp/moved" in row["text"]
+    assert "repository exists" in row["cure"]
     assert doctor(user | {"GONOPROXY": "none"}) == [], "a corporate proxy serves them"
     (row,) = doctor(user | {"GONOPROXY": "github.com/corp/l*"})
     assert (row["severity"], "1 module" in row["text"]) == ("passed", True)
@@ -170,3 +171,17 @@ async def test_the_advice_builds_the_project(machine, host, user, setup):
     command = re.search("p2pmods ([^`]+)`", row["cure"])[1]
     await succeeds(ann, *shlex.split(command), cwd=home, **shell)
     await go(user | {"TOKEN": ""}, "build", "./...")
+
+
+def test_goproxy_direct_needs_the_hosts_of_all_modules(user):
+    write_go_mod(Path(user["HOME"]), LIB)
+    (row,) = doctor(user | {"GOPRIVATE": "", "GOPROXY": "direct"})
+    assert row["severity"] == "passed"
+
+
+@pytest.mark.usefixtures("impatient")
+async def test_a_failing_host_is_only_a_notice_on_the_node_route(machine, host, user):
+    ann = machine()
+    await ann.set_up("team", "create", "office", "--private", "github.com/corp", "--private-via", "node")
+    (row,) = git_rows(await ann.run("doctor", "--json", cwd=Path(user["HOME"]), **host.extra_env))
+    assert (row["severity"], "build as usual" in row["cure"]) == ("notice", True)

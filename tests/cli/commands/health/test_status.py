@@ -134,6 +134,7 @@ def test_a_proxy_before_the_node_needs_attention(home: Path) -> None:
     assert (go["uses_node"], go["strict"]) == (True, False)
     [item] = running(api=API, go=go)["verdict"]["attention"]
     assert "another proxy first" in item["text"]
+    assert "tries the node first" not in "\n".join(summary(running(api=API, go=go)))
 
 
 def test_stopped_node_is_a_problem_for_strict_mode_unless_it_starts_on_demand() -> None:
@@ -368,3 +369,7 @@ def test_the_last_30_days_show_the_cost_beside_the_benefit() -> None:
         "40 MB did not cross the uplink (20 MB from peers, 20 MB from the cache)",
         "20 MB downloaded in the background (from upstream)",
     ]
+
+
+def test_projects_are_shown_even_if_all_are_resting() -> None:
+    assert "resting" in "\n".join(summary(running(projects=projects_of([], []) | {"resting": 1})))

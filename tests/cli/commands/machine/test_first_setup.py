@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import os
+
 import pytest
 
 from p2pmods.base.system.ci import is_ci_job
-from p2pmods.cli.installer.go import editor
 from p2pmods.cli.installer.go.editor import read_env_file
 from p2pmods.cli.installer.service.settings import read_settings
 from p2pmods.cli.terminal import output
-from tests.cli.commands.machines import create_team, succeeds
+from p2pmods.config.state.joined_swarms import format_invite
+from tests.cli.commands.machines import TEAM, create_team, fails, succeeds
 from tests.cli.runner import answer
 
 pytestmark = [pytest.mark.slow, pytest.mark.go, pytest.mark.posix("a shell script as the service manager")]
@@ -97,14 +99,24 @@ async def test_each_question_fits_a_third_of_the_screen(machine, monkeypatch, pr
     assert "Next, " in await set_up("cy", 1, "on")
 
 
+def make_read_only(monkeypatch, file):
+    """Deny writing as a file mode would, but for root too."""
+    access = os.access
+    monkeypatch.setattr(
+        os, "access", lambda path, mode, **options: (path, mode) != (file, os.W_OK) and access(path, mode, **options)
+    )
+
+
 async def test_read_only_go_settings_leave_one_line_to_add(machine, monkeypatch):
     ann = machine()
     before = ann.goenv.read_text()
-    monkeypatch.setattr(editor, "_is_read_only", lambda _file: True)  # Root may write to any file.
+    make_read_only(monkeypatch, ann.goenv)
     first = await ann.set_up("on")
     [line] = [line.strip() for line in first.splitlines() if line.startswith("  GOPROXY=")]
     assert (ann.goenv.read_text(), "is ready" in first, ann.node() is not None) == (before, False, True)
-    assert line in await succeeds(ann, "on")
+    again = await succeeds(ann, "on")
+    assert line in again
+    assert "uses the node" not in again
     ann.goenv.write_text(f"{line}\n")
     assert "uses the node" in await succeeds(ann, "on")
     assert await ann.repairs() == []
@@ -128,3 +140,34 @@ async def test_only_the_node_of_a_job_obeys_ci(machine):
 def test_ci_can_be_turned_off():
     values = "", "0", "false", "False ", "no", "1", "true", "woodpecker"
     assert [value for value in values if is_ci_job({"CI": value})] == ["1", "true", "woodpecker"]
+
+
+@pytest.mark.parametrize(
+    "command", [("team", "create", "office"), ("join", format_invite(TEAM))], ids=["create", "join"]
+)
+@pytest.mark.usefixtures("impatient")
+async def test_a_terminal_that_sets_ci_does_not_turn_a_teammate_into_a_job(machine, command):
+    ann = machine()
+    for arguments in (command, ("init",)):
+        await ann.set_up(*arguments, CI="1")
+        (service_file,) = ann.home.rglob("service.json")
+        assert not is_ci_job(read_settings(service_file).environ)
+
+
+async def test_read_only_go_settings_are_printed_without_a_password(machine, monkeypatch):
+    ann = machine()
+    ann.goenv.write_text(ann.goenv.read_text().replace("://", "://ann:hunter2@"))
+    make_read_only(monkeypatch, ann.goenv)
+    done = await ann.run("setup")
+    assert "  GOPROXY=" in done.out
+    assert "hunter2" not in done.out + done.err
+    assert "credentials in your present GOPROXY" in done.out
+    assert (done.status, "make the changes above" in done.err) == (1, True)
+
+
+async def test_the_only_proxy_in_read_only_go_settings_keeps_running(machine, monkeypatch):
+    ann = machine()
+    await create_team(ann, "--private", "git.corp.example", "--private-via", "node")
+    make_read_only(monkeypatch, ann.goenv)
+    assert "still the only proxy" in await fails(ann, "off")
+    assert ann.node() is not None

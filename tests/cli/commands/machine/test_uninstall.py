@@ -202,6 +202,11 @@ async def test_uninstall_warns_of_data_that_exists_nowhere_else(
     assert exported.status == 0, exported.err
     assert (drive / "git.corp.example/lib/@v/v1.2.3.zip").exists()
 
+    monkeypatch.setattr("p2pmods.node.control.last_copy_report._count_unconfirmed", lambda _commands: 2)
+    output = (await sandbox.p2pmods("uninstall", "--data", sandbox.data, P2PMODS_DATA="")).out
+    assert f"{listed} --data {sandbox.data}" in output
+    assert "cannot check whether teammates still have 2" in output
+
     (sandbox.data / "vanished.json").write_text('{"zips": []}')
     monkeypatch.setattr(LastCopies, "only_here", Mock(side_effect=StoreError("the disk has failed")))
     output = (await sandbox.p2pmods("uninstall", "--yes")).out

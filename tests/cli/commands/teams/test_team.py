@@ -194,6 +194,8 @@ async def test_leave_names_the_versions_that_the_team_loses(machine, tmp_path):
     module.mkdir()
     (module / "go.mod").write_text("module git.corp.example/lib\n\ngo 1.21\n")
     await succeeds(ann, "publish", "v1.2.3", str(module))
+    (module / "go.mod").write_text("module unshared.example/lib\n\ngo 1.21\n")
+    await succeeds(ann, "publish", "v1.0.0", str(module), GOPRIVATE="unshared.example")
     output = await succeeds(ann, "team", "leave", "--yes")
     assert "nowhere else: git.corp.example/lib@v1.2.3\n" in output
     assert "stay on this disk" in output
