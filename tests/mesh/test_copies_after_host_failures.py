@@ -11,6 +11,7 @@ import trio
 
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.mesh.directory import neighbor_queries
+from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.sources.upstream.vcs.client import VersionControl
 from p2pmods.sources.upstream.vcs.errors import SOURCE, classify_error
 from p2pmods.store.trust.evidence import Source, SourceKind
@@ -19,7 +20,11 @@ from tests.mesh.private_modules import INFO, LIB, fetch_statuses, start
 from tests.polling import TIMEOUT
 from tests.store.module_caches import fill_module_cache
 
-pytestmark = [pytest.mark.slow, pytest.mark.go]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.go,
+    pytest.mark.limits(search=SearchLimits(version_list_timeout=TIMEOUT)),
+]
 
 HOST = "corp.example"
 OLD = "v1.0.0"
@@ -78,6 +83,7 @@ def failing(world, monkeypatch):
     for method in (fetch_file, versions, query):
         monkeypatch.setattr(VersionControl, method.__name__, method)
     monkeypatch.setattr(neighbor_queries, "EXTRA_MANIFESTS_TIMEOUT", TIMEOUT)
+    monkeypatch.setattr(neighbor_queries, "TEAM_QUERY_TIMEOUT", TIMEOUT)
     return failures
 
 

@@ -72,7 +72,8 @@ async def test_dashboard_shows_a_peer_in_two_teams_once(world: World, cluster: C
     assert await get_zip(bob, world) == 200
     (peer,) = (await bob.control("GET", "live"))["peers"]
     assert peer["node_id"] == ann.node_id
-    assert peer["received"] == {"files": 1, "bytes": len(world.zips[WIDGET])}
+    size = len(world.zips[WIDGET])
+    assert size <= peer["received"]["bytes"] < 2 * size  # The go.mod may have followed in the background.
     assert peer["receiving"] == str(WIDGET)
 
 
