@@ -82,6 +82,7 @@ async def wait_for_providers(client, module, nodes):
     await wait_until(matches, interval=0.05)
 
 
+@pytest.mark.long
 async def test_node_that_joins_when_all_seats_are_taken_becomes_a_leaf(cluster, directors):
     leo = await start_leaf(cluster, "leo", directors)
     mesh = (await leo.status())["mesh"]
@@ -102,6 +103,7 @@ async def test_leaf_downloads_a_zip_that_another_leaf_cached_before_joining(worl
     assert (response.content, response.headers["P2pmods-Source"]) == (world.zips[module], "peer")
 
 
+@pytest.mark.long
 async def test_leaf_with_a_lease_learns_the_current_homes_immediately(world, cluster, directors):
     world.publish()
     leo = await start_leaf(cluster, "leo", directors)
@@ -113,6 +115,7 @@ async def test_leaf_with_a_lease_learns_the_current_homes_immediately(world, clu
         await wait_until(lambda: gone.node_id not in view(leo).directors)
 
 
+@pytest.mark.long
 async def test_homes_forget_a_leaf_that_has_left(world, cluster, directors):
     world.publish()
     async with world.node("leo") as alone:
@@ -124,6 +127,7 @@ async def test_homes_forget_a_leaf_that_has_left(world, cluster, directors):
     await wait_for_providers(directors[0], WIDGET, [])
 
 
+@pytest.mark.long
 async def test_leaf_stays_advertised_when_its_directors_leave(world, cluster, directors):
     world.publish()
     async with world.node("leo") as alone:
@@ -139,6 +143,7 @@ async def test_leaf_stays_advertised_when_its_directors_leave(world, cluster, di
     await wait_for_providers(staying, WIDGET, [leo.node_id])
 
 
+@pytest.mark.long
 async def test_metadata_comes_from_its_home_without_a_direct_link(world, cluster, directors, monkeypatch):
     leo = await start_leaf(cluster, "leo", directors)
     module = world.publish(next(versions_with_other_home(leo, FileKind.MOD)))

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from tests.mesh.hostile_peer import Eve
     from tests.world import Client, World
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.first_variant]
 
 COUNT: Final = int(os.environ.get("ODD_MESSAGES", "900"))
 SEED: Final = int(os.environ.get("ODD_SEED", "1"))

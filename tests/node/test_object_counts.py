@@ -53,6 +53,7 @@ def count_objects() -> Counter[str]:
 @pytest.mark.limits(
     mesh=MeshLimits(swarms=SwarmLimits(private_poll_interval=0.02)), sessions=SessionLimits(max_sessions=2)
 )
+@pytest.mark.long
 async def test_twice_the_work_leaves_the_same_objects(world, no_prefetch):
     world.publish()
     async with open_cluster(world) as cluster:

@@ -81,6 +81,7 @@ def break_commits(template: Path, mode: str, *wrapper: str) -> tuple[dict[str, b
 
 @pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="kills forked processes")
+@pytest.mark.long
 def test_kill_at_every_step_of_a_commit_leaves_the_old_or_the_new(template: Path) -> None:
     outcomes, _ = break_commits(template, "steps")
     assert len(outcomes) > 30

@@ -33,6 +33,7 @@ def with_simulated_clock(*, teams):
 
 @pytest.mark.slow
 @with_simulated_clock(teams=2)
+@pytest.mark.long
 async def test_a_version_is_found_exactly_when_an_online_member_has_it(nursery, rng):
     team = Team(nursery, rng.choice([30, 120]), rng, firewalled=0.2, old=0.3)
     members = list(team.members.values())

@@ -177,6 +177,7 @@ return cards.map((card) => bottom(card) - Math.max(...texts(card).map(bottom)));
 """
 
 
+@pytest.mark.long
 async def test_on_a_phone_no_card_has_an_empty_half(world: World, page: Page) -> None:
     async with world.node() as node:
         await open_page(page, node)
@@ -325,6 +326,7 @@ async def test_untrusted_names_and_errors_are_rendered_as_text(
         assert page.problems() == []
 
 
+@pytest.mark.long
 async def test_ten_thousand_modules_and_three_hundred_machines_stay_quick(
     world: World, page: Page, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -384,6 +386,7 @@ return faint;
 """
 
 
+@pytest.mark.long
 async def test_peer_labels_are_legible(world: World, page: Page, monkeypatch: pytest.MonkeyPatch) -> None:
     names = ["ann", "cedar", "a-build-server-of-the-platform-team-in-the-cellar", "mac-mini", "zoe", "eve", "desk-7"]
     peers: list[dict[str, Any]] = []
@@ -400,6 +403,7 @@ async def test_peer_labels_are_legible(world: World, page: Page, monkeypatch: py
             assert page.run(LOW_CONTRAST) == []
 
 
+@pytest.mark.long
 async def test_updates_keep_the_layout_and_the_focus(
     world: World, page: Page, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -440,6 +444,7 @@ async def test_dashboard_shows_the_address_for_guests(world: World, page: Page) 
         assert page.problems() == []
 
 
+@pytest.mark.long
 async def test_dashboard_is_usable_with_only_the_keyboard(world: World, page: Page) -> None:
     world.publish()
     async with world.node() as node:
@@ -464,6 +469,7 @@ async def test_dashboard_is_usable_with_only_the_keyboard(world: World, page: Pa
         assert page.run(nameless) == 0
 
 
+@pytest.mark.long
 async def test_hidden_tab_does_not_poll(world: World, page: Page) -> None:
     count_requests = (
         "return performance.getEntriesByType('resource').filter((one) => one.name.endsWith('/live')).length"

@@ -102,6 +102,7 @@ def history(
 
 @settings(max_examples=15, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.integers(0, 1000), conditions, st.lists(steps, max_size=8), st.booleans())
+@pytest.mark.long
 def test_every_reachable_node_is_seen_alive_in_the_end(
     seed: int, conditions: Conditions, internal_errors: list[Step], distrust_accusations: bool
 ) -> None:

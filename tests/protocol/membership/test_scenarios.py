@@ -77,6 +77,7 @@ def test_a_suspect_refutes_with_a_higher_incarnation() -> None:
 
 
 @BOTH_TRUST_MODES
+@pytest.mark.long
 def test_two_halves_of_a_swarm_find_each_other_again(*, distrust_accusations: bool) -> None:
     cluster = converged_cluster(TWELVE, distrust_accusations=distrust_accusations)
     cluster.network.partition(set(TWELVE[:5]), set(TWELVE[5:]))
@@ -88,6 +89,7 @@ def test_two_halves_of_a_swarm_find_each_other_again(*, distrust_accusations: bo
     cluster.settle(90)
 
 
+@pytest.mark.long
 def test_a_node_that_was_cut_off_for_long_comes_back_by_itself() -> None:
     cluster = converged_cluster(FIVE)
     cluster.network.partition({"ann"}, set(FIVE) - {"ann"})
@@ -108,6 +110,7 @@ def test_a_stalled_node_suspects_nobody_and_comes_back() -> None:
     }
 
 
+@pytest.mark.long
 def test_nodes_that_stall_often_do_not_declare_healthy_ones_dead() -> None:
     cluster = converged_cluster(TWELVE)
     for round_ in range(20):
@@ -121,6 +124,7 @@ def test_nodes_that_stall_often_do_not_declare_healthy_ones_dead() -> None:
 @pytest.mark.first_variant
 @pytest.mark.parametrize("links", [True, False])
 @pytest.mark.parametrize("seed", seeds(2))
+@pytest.mark.long
 def test_five_percent_loss_kills_no_node(seed: int, *, links: bool) -> None:
     cluster = converged_cluster(TWELVE, seed=seed, loss=0.05)
     if not links:
@@ -142,6 +146,7 @@ def test_thirty_percent_loss_kills_no_live_node(*, distrust_accusations: bool) -
     cluster.settle(60)
 
 
+@pytest.mark.long
 def test_duplicate_late_and_damaged_datagrams_change_nothing() -> None:
     cluster = MembershipCluster(3, TWELVE, Conditions(duplicate=0.3, reorder=0.3, late=0.4, corrupt=0.05))
     cluster.settle()
@@ -163,6 +168,7 @@ def test_a_clock_that_jumps_kills_no_node(seconds: float) -> None:
     assert cluster.state(of="bob", at="ann") is MemberState.DEAD
 
 
+@pytest.mark.long
 def test_a_node_that_slept_is_back_as_soon_as_it_wakes() -> None:
     cluster = converged_cluster(FIVE)
     cluster.network.sleep("ann", 3600)
@@ -226,6 +232,7 @@ def test_a_cloned_key_is_noticed() -> None:
     assert len(cluster.events(ClonedIdentity)) <= 2
 
 
+@pytest.mark.long
 def test_refutations_between_clones_are_rate_limited() -> None:
     cluster = converged_cluster(FIVE)
     cluster.add("copy", key_of="bob")
@@ -328,6 +335,7 @@ def test_an_idle_member_costs_less_than_half_a_kilobyte_a_second(count: int) -> 
         assert both_ways / 300 <= 512
 
 
+@pytest.mark.long
 def test_the_same_seed_gives_the_same_history() -> None:
     def history(seed: int) -> str:
         cluster = MembershipCluster(seed, FIVE, Conditions(loss=0.1, duplicate=0.1, reorder=0.1, corrupt=0.1))
