@@ -29,9 +29,7 @@ from p2pmods.cli.installer.plan import Difference
 from p2pmods.cli.installer.service import lingering
 from p2pmods.cli.installer.service.activation import activate, held_address, start_hint
 from p2pmods.cli.installer.service.environment import extra_variables, variable_problems
-from p2pmods.cli.installer.service.frozen_node import kill_node
 from p2pmods.cli.installer.service.lifecycle import (
-    StillLocked,
     cancel_restart,
     check_lasting,
     installed_settings,
@@ -40,8 +38,7 @@ from p2pmods.cli.installer.service.lifecycle import (
     remove_service,
     replace_if_frozen,
     restart_service,
-    stop_if_frozen,
-    stop_node,
+    stop_or_kill,
     wait_and_find_node,
     wait_for_node,
 )
@@ -281,7 +278,7 @@ def stop(data: Path | None) -> None:
     directory = data_directory(data)
     unit = running_unit(directory)
     is_used = is_leased(directory)
-    if not _stop_or_kill(directory):
+    if not stop_or_kill(directory):
         is_canceled = cancel_restart(directory, None)
         echo("Stopped the service, whose node had failed." if is_canceled else "p2pmods is not running.")
         if is_canceled or held_address(directory) is not None:
@@ -301,22 +298,6 @@ def stop(data: Path | None) -> None:
         echo(f"hint: start it again with `{unit.command('start')}`")
     else:
         explain_stopped_node(directory)
-
-
-def _stop_or_kill(data: Path) -> bool:
-    """End the node of `data`, and return whether there was one."""
-    if stop_if_frozen(data):
-        return True
-    try:
-        node = wait_and_find_node(data)
-    except StillLocked:  # It froze while it was starting or stopping.
-        kill_node(data)
-        cancel_restart(data, None)
-        return True
-    if node is not None:
-        stop_node(node, data)
-        cancel_restart(data, node)
-    return node is not None
 
 
 def _explain_next_start(data: Path) -> None:

@@ -39,7 +39,7 @@ from p2pmods.config.settings.docker import host_to_hold
 from p2pmods.config.settings.settings import PREFIX
 from p2pmods.config.state.off_record import is_off
 from p2pmods.store.datadir import identity_file
-from p2pmods.store.datadir.lifecycle import is_locked
+from p2pmods.store.datadir.lifecycle import is_locked, recorded_owner
 from p2pmods.store.datadir.node_leases import is_leased
 
 if TYPE_CHECKING:
@@ -274,6 +274,22 @@ def stop_running_node(data: Path) -> None:
         stop_node(node, data)
 
 
+def stop_or_kill(data: Path) -> bool:
+    """End the node of `data`, even one that is starting or stopping, and return whether there was one."""
+    if stop_if_frozen(data):
+        return True
+    try:
+        node = wait_and_find_node(data)
+    except StillLocked:  # It froze while it was starting or stopping.
+        kill_node(data)
+        cancel_restart(data, None)
+        return True
+    if node is not None:
+        stop_node(node, data)
+        cancel_restart(data, node)
+    return node is not None
+
+
 def stop_node(node: RunningNode, data: Path) -> None:
     """Ask the node to shut down, and wait until it has unlocked `data`. Kill it after a timeout. Raises UserError."""
     node.post("stop", {})
@@ -283,7 +299,9 @@ def stop_node(node: RunningNode, data: Path) -> None:
             if (successor := read_node_file(data)) is not None and successor.token != node.token:
                 return  # A request has already started the next node.
         if is_overdue:
-            kill_node(data)
+            is_replaced = recorded_owner(data) not in (node.pid, None)  # The next node may be migrating its data.
+            if not is_replaced:
+                kill_node(data)
             return
         time.sleep(POLL_INTERVAL)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
@@ -11,6 +12,7 @@ from functools import partial
 import psutil
 import pytest
 
+from p2pmods.base.errors import UserError
 from p2pmods.builds.sessions.client_process import is_alive
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.limits import LIMITS
@@ -119,11 +121,39 @@ def test_neither_another_process_nor_a_node_that_recovers_is_killed(data, monkey
             assert "cannot be identified" in p2pmods_in_process("stop").err
         assert other.poll() is None
 
+    # A program such as a backup has the lock file open, but is no node.
+    reader = [sys.executable, "-Su", "-c", "import os; lock = open('lock'); print(os.getpid()); open(0).read()"]
+    with subprocess.Popen(reader, cwd=data, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
+        (data / "lock.pid").write_bytes(other.stdout.readline())
+        with pytest.raises(UserError, match="cannot be identified"):
+            frozen_node.kill_node(data)
+        assert other.poll() is None
+
     (data / "lock.pid").write_text(str(process.pid))
     monkeypatch.setattr(frozen_node, "RESPONSE_TIMEOUT", 60)
     monkeypatch.setattr(frozen_node, "echo_err", lambda _notice: process.resume())
     assert "already" in succeed("start").out
     assert is_alive(process)
+
+
+@pytest.mark.usefixtures("impatient")
+def test_a_successor_that_is_still_starting_is_not_killed(data, monkeypatch):
+    """The successor has the lock and does not respond yet, while node.json still describes the previous node."""
+    succeed("start")
+    previous = replace(find_node(data), pid=os.getpid())
+    successor = freeze(data)
+    own_record = (data / "node.json").read_text()
+    (data / "node.json").write_text(json.dumps(json.loads(own_record) | {"pid": previous.pid}))
+
+    assert not frozen_node.kill_if_frozen(data)
+    with monkeypatch.context() as patch:
+        patch.setattr(type(previous), "post", lambda *_request: {})  # The previous node has agreed to stop.
+        patch.setattr(lifecycle, "STOP_TIMEOUT", 0)
+        lifecycle.stop_node(previous, data)
+    assert is_alive(successor)
+
+    (data / "node.json").write_text(own_record)
+    successor.resume()
 
 
 def test_a_command_waits_for_a_node_that_is_slow_to_open_its_data(data, tmp_path, monkeypatch):
