@@ -48,12 +48,10 @@ def describe_mismatch(running: str) -> str:
 
 def upgrade_hint(data: Path) -> str:
     """Return the advice on completing an upgrade, as in docs/reference/upgrading.md."""
-    from p2pmods.cli.installer.service.settings import settings_for
-    from p2pmods.config.state.setup_record import FILE_NAME
+    from p2pmods.cli.installer.service.activation import is_started_by_on
     from p2pmods.store.datadir.node_leases import is_leased
 
-    is_set_up = settings_for(data) is not None and (data / FILE_NAME).exists()
-    if is_set_up and not is_leased(data):  # `on` does not restart a node that another command is using.
+    if is_started_by_on(data) and not is_leased(data):  # `on` does not restart a node that another command is using.
         return f"run `{suggest('on')}`"
     return restart_hint(data)
 

@@ -9,10 +9,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import P2pmodsError, describe_error, printable, printable_problem
-from p2pmods.base.suggested_commands import command_line, suggest
+from p2pmods.base.suggested_commands import command_line
 from p2pmods.base.system.files import write_atomic
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory
+from p2pmods.cli.installer.service.activation import start_hint
 from p2pmods.cli.terminal.output import FailureLine, first_few, plural
 from p2pmods.store.datadir.layout import Layout
 
@@ -48,7 +49,7 @@ def last_copy_warnings(data: Path, team: str | None = None, *, published: Sequen
         yield from _export_hints(data, report["go_sum"])
     if count := report["unconfirmed"]:
         yield f"warning: cannot check whether teammates still have {plural(count, 'private or vanished version')}"
-        yield f"hint: run this again while the node is running (`{suggest('on')}`), with replication on"
+        yield f"hint: run this again with replication on; if the node is not running, {start_hint(data)}"
 
 
 def _warning(versions: Sequence[str]) -> str:

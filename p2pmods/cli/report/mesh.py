@@ -42,11 +42,6 @@ _SOURCE_NAMES: Final = {
 _SINGLE_SOURCE_NAMES: Final = {"peer": "peer", "bucket": "bucket", "published": "published by", "import": "import of"}
 
 
-def start_hint() -> str:
-    """Return the advice for a node that is not running."""
-    return f"start it with `{suggest('start')}`"
-
-
 def source_name(kind: str) -> str:
     """Return the display name for a source kind in the JSON reports."""
     return _SOURCE_NAMES.get(kind, printable(kind))

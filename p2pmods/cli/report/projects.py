@@ -8,10 +8,13 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.errors import printable
 from p2pmods.base.suggested_commands import command_line, suggest
 from p2pmods.base.util.repositories import MAX_TARGETS, ROOT, describe, paths_text, repository_rows
+from p2pmods.cli.installer.service.activation import start_hint
 from p2pmods.cli.terminal.output import ago, hint_lines, plural, table
 from p2pmods.node.control.health import damaged_project_list
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from p2pmods.base.reports.projects import (
         ProjectReport,
         ProjectsReport,
@@ -23,8 +26,8 @@ if TYPE_CHECKING:
 _STATE_TEXTS: Final = {"refused": "refused versions", "missing": "files missing", "deleted": "go.mod not found"}
 
 
-def project_lines(report: ProjectsReport, *, is_running: bool, needs_start: bool) -> list[str]:
-    """Format `p2pmods projects`. `needs_start` means that GOPROXY leads to a stopped node."""
+def project_lines(report: ProjectsReport, *, is_running: bool, last_hint: str = "") -> list[str]:
+    """Format `p2pmods projects`."""
     projects, replication = report["projects"], report.get("replication")
     notes = [f"This machine {text}." for text in _team_work(replication)]
     if replication is not None and replication["problem"]:
@@ -66,7 +69,7 @@ def project_lines(report: ProjectsReport, *, is_running: bool, needs_start: bool
     return [
         *lines,
         *(["", *notes] if notes else []),
-        *hint_lines(_withheld_advice() * bool(withheld), _get_advice(repositories), start_advice() * needs_start),
+        *hint_lines(_withheld_advice() * bool(withheld), _get_advice(repositories), last_hint),
     ]
 
 
@@ -102,9 +105,9 @@ def not_restored_note() -> str:
     )
 
 
-def start_advice() -> str:
+def start_advice(data: Path) -> str:
     """Return the hint for modules that only a stopped node has."""
-    return f"`go` gets these modules only from a running node; start it with `{suggest('on')}`"
+    return f"`go` gets these modules only from a running node; {start_hint(data)}"
 
 
 def _readiness(project: ProjectReport) -> str:

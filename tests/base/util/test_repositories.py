@@ -23,7 +23,7 @@ def entry(repository, path, state="ready", copies=None):
 
 
 def lines_for(projects):
-    return project_lines({"projects": projects}, is_running=True, needs_start=False)
+    return project_lines({"projects": projects}, is_running=True)
 
 
 def test_a_row_is_never_better_than_one_of_its_projects():
@@ -56,7 +56,7 @@ def test_long_lists_are_cut():
 
 def test_a_resting_module_is_named_and_not_counted_as_ready():
     report = {"projects": [entry("/shop", "api")], "resting": [entry("/shop", "tools")]}
-    assert "ready in api; resting in tools" in project_lines(report, is_running=True, needs_start=False)[1]
+    assert "ready in api; resting in tools" in project_lines(report, is_running=True)[1]
 
 
 def test_each_project_of_an_older_node_is_a_row():

@@ -51,7 +51,7 @@ async def test_path_without_evidence_is_only_linked(world, cluster, action, extr
     assert world.request_count(SECRET.path) == 0
     report = await node.control("GET", "projects")
     assert report["projects"][0]["withheld"] == 1
-    assert "GOPRIVATE" in "".join(project_lines(report, is_running=True, needs_start=False))
+    assert "GOPRIVATE" in "".join(project_lines(report, is_running=True))
 
 
 @pytest.mark.parametrize("evidence", ["request", "mention"])

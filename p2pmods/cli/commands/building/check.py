@@ -43,6 +43,7 @@ from p2pmods.cli.commands.building.projects import record_use
 from p2pmods.cli.go.offline_proxy_server import local_proxy
 from p2pmods.cli.go.package_loader import GoLoader
 from p2pmods.cli.go.shell_route import shell_route, shell_routes
+from p2pmods.cli.installer.service.activation import start_hint
 from p2pmods.cli.options import complete_files, data_option, json_option
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import short_node_id
@@ -181,11 +182,11 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
         echo_json(report)
     else:
         holders = {node for nodes in (verdict.holders or {}).values() for node in nodes}
-        lines = format_verdict(verdict, directory, unambiguous_names(read_names(data_dir), holders))
+        lines = format_verdict(verdict, directory, data_dir, unambiguous_names(read_names(data_dir), holders))
         if verdict.builds and routes.is_workstation and find_node(data_dir) is None:
             stopped = shell_route(routes, is_running=False)
             if any(stopped.lacks(Need(str(key))) for key in verdict.required.all):
-                lines.append(f"hint: {start_advice()}")
+                lines.append(f"hint: {start_advice(data_dir)}")
         for line in (*lines, *vanished_lines(vanished, MAX_SHOWN)):
             echo(line)
     return EXIT_READY if verdict.builds else EXIT_NOT_READY
@@ -442,7 +443,7 @@ def _locate_on_disk(data: Path, keys: Sequence[object], sums: GoSum) -> Location
             return locate_locally(local_files_in(store, config), keys, sums.h1)[0]
 
 
-def format_verdict(verdict: BuildVerdict, directory: Path, peer_names: Mapping[str, str]) -> list[str]:
+def format_verdict(verdict: BuildVerdict, directory: Path, data: Path, peer_names: Mapping[str, str]) -> list[str]:
     """Format the verdict, the missing files with the peers that have them, and the command that downloads them.
 
     `peer_names` maps node IDs to display names.
@@ -486,7 +487,7 @@ def format_verdict(verdict: BuildVerdict, directory: Path, peer_names: Mapping[s
     if verdict.holders is None:
         notes += [
             "Peers were not checked, because the node is not running.",
-            f"hint: start it with `{suggest('on')}`",
+            f"hint: {start_hint(data)}",
         ]
     return [*lines, *notes, _prefetch_hint(directory)]
 

@@ -19,7 +19,7 @@ from p2pmods.cli.client.settings_and_store import NoStore, data_directory, load_
 from p2pmods.cli.go.current_project import not_kept_lines, project_at
 from p2pmods.cli.go.shell_route import shell_routes
 from p2pmods.cli.options import complete_files, data_option, has_subcommand, json_option
-from p2pmods.cli.report.projects import project_lines
+from p2pmods.cli.report.projects import project_lines, start_advice
 from p2pmods.cli.terminal.output import echo, echo_json
 from p2pmods.config.settings.load import load_private
 from p2pmods.go.gocmd.arguments import GoCommand, plain_build
@@ -54,7 +54,8 @@ def show(data: Path | None, *, as_json: bool) -> None:
         echo_json(report)
         return
     is_running = find_node(directory) is not None
-    lines = project_lines(report, is_running=is_running, needs_start=not is_running and _uses_node(directory))
+    needs_start = not is_running and _uses_node(directory)
+    lines = project_lines(report, is_running=is_running, last_hint=start_advice(directory) if needs_start else "")
     for line in (*lines, *not_kept_lines(report, is_running=is_running)):
         echo(line)
 

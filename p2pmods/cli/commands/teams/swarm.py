@@ -28,9 +28,10 @@ from p2pmods.cli.installer.go.editor import ADDED_FILE, read_added
 from p2pmods.cli.installer.go.goprivate import describe_private_edits, override_warnings, team_paths
 from p2pmods.cli.installer.go.goproxy import redacted_command
 from p2pmods.cli.installer.plan import Difference, observe, plan_go
+from p2pmods.cli.installer.service.activation import start_hint
 from p2pmods.cli.installer.wanted import Goal
 from p2pmods.cli.options import data_option, json_option, patterns_option, print_group_help, with_default
-from p2pmods.cli.report.mesh import NOT_RUNNING, PUBLIC, start_hint
+from p2pmods.cli.report.mesh import NOT_RUNNING, PUBLIC
 from p2pmods.cli.terminal.output import ago, echo, echo_json, hint_lines, plural, print_messages, require_yes, table
 from p2pmods.config.state.broken_files import is_tolerated, read_or_tolerate
 from p2pmods.config.state.joined_swarms import (
@@ -156,15 +157,15 @@ def _find_team(directory: Path, name: str) -> tuple[PrivateSwarm | None, str | N
         if "swarm" not in response:
             raise NodeTooOld
     swarm = None if response["swarm"] is None else PrivateSwarm.from_json(response["swarm"])
-    return swarm, _not_connected_message(response["problem"], node)
+    return swarm, _not_connected_message(response["problem"], node, directory)
 
 
-def _not_connected_message(problem: str | None, node: object) -> str | None:
+def _not_connected_message(problem: str | None, node: object, directory: Path) -> str | None:
     is_running = isinstance(node, RunningNode)
     if problem is None:
         if is_running:
             return None
-        return f"p2pmods is not running. It will connect to the team when it starts.{HINT}{start_hint()}"
+        return f"p2pmods is not running. It will connect to the team when it starts.{HINT}{start_hint(directory)}"
     state = "is not connected" if is_running else "will not connect"
     return f"warning: the node {state} to the team: {problem}"
 
@@ -193,7 +194,7 @@ def rotate(name: str, data: Path | None, without: Sequence[str], *, online_only:
     directory = data_directory(data)
     with connect_to_node(directory) as node:
         if not isinstance(node, RunningNode):
-            raise UserError(f"cannot send a new secret to your teammates: {NOT_RUNNING}{HINT}{start_hint()}")
+            raise UserError(f"cannot send a new secret to your teammates: {NOT_RUNNING}{HINT}{start_hint(directory)}")
         if len(prefixes) > 1 and not any("offline" in swarm for swarm in node.get("swarms")["swarms"]):
             _require_team(directory, name)
             raise NodeTooOld
@@ -370,7 +371,7 @@ def _join(directory: Path, swarm: PrivateSwarm) -> _JoinResult:
             node.get("teams")  # An older node would take the ticket's placeholder for a secret.
         response = node.post("swarms", swarm.to_json())
     return _JoinResult(
-        response["addresses"], _not_connected_message(response["problem"], node), response.get("notes", [])
+        response["addresses"], _not_connected_message(response["problem"], node, directory), response.get("notes", [])
     )
 
 

@@ -84,9 +84,14 @@ def start_hint(data: Path) -> str:
     is_other_node = saved_settings() is not None and settings_for(data) is None  # A user has one background node.
     if saved_settings() is None and not _has_chosen_peers(data):  # `start` would open the node to the LAN.
         return f"set it up with `{suggest('on')}`"
-    if settings_for(data) is not None and (data / setup_record.FILE_NAME).exists():
+    if is_started_by_on(data):
         return f"start it with `{suggest('on')}`"
     return f"start it with `{suggest('up' if is_other_node else 'start')}`"
+
+
+def is_started_by_on(data: Path) -> bool:
+    """Return whether the service runs the node of `data` and Go was set up for it, so that `on` sets up nothing."""
+    return settings_for(data) is not None and (data / setup_record.FILE_NAME).exists()
 
 
 def _has_chosen_peers(data: Path) -> bool:
