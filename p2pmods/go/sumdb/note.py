@@ -138,6 +138,20 @@ def trim_note(note: bytes, verifier: Verifier) -> bytes:
     return join_note(signed, [*found.values(), *_second_signature(note, signed, verifier)])
 
 
+def has_only_other_signers(note: bytes, verifier: Verifier) -> bool:
+    """Return whether `note` is well-formed, but none of its signatures claims to be by `verifier`.
+
+    Such a note is unusable, but no sign of tampering: the database may be changing its key. This verifies nothing.
+    """
+    try:
+        text, _ = open_note(note, lambda _name: None)
+    except MalformedData:
+        return False
+    lines = note.removeprefix(text).decode().strip("\n").split("\n")
+    signers = {(name, signature[:4]) for name, signature in map(_parse_signature, lines)}
+    return (verifier.name, verifier.key_hash) not in signers
+
+
 def has_all_signatures(note: bytes, verifier: Verifier) -> bool:
     """Return whether a note from `trim_note` has every signature that this database is known to make."""
     return str(verifier) not in mldsa_signature.SECOND_KEYS or note.count(f"\n{_DASH}".encode()) > 1

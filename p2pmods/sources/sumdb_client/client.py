@@ -16,11 +16,11 @@ import trio
 from p2pmods.base.concurrency.backoff import Backoff, FailureLog, Retry
 from p2pmods.base.concurrency.deferred_writes import DeferredWrites
 from p2pmods.base.errors import MalformedData, NotFound, PeerError, SourceError, StoreError, SumdbError
-from p2pmods.go.sumdb.note import parse_verifier
+from p2pmods.go.sumdb.note import has_only_other_signers, parse_verifier
 from p2pmods.go.sumdb.records import Proof, format_lookup
 from p2pmods.go.sumdb.tiles import parse_tile_path
 from p2pmods.go.sumdb.tlog import HASH_SIZE, leaf_hash, open_head
-from p2pmods.sources.sumdb_client.fork_detection import HeadChecker
+from p2pmods.sources.sumdb_client.fork_detection import HeadChecker, PeerHeadResult
 from p2pmods.sources.sumdb_client.interface import DatabaseAlarm, SumdbStatistics
 from p2pmods.sources.sumdb_client.local_go_state import LocalGoState
 from p2pmods.sources.sumdb_client.log import VerifiedLog
@@ -43,7 +43,6 @@ if TYPE_CHECKING:
     from p2pmods.go.sumdb.tiles import Tile
     from p2pmods.protocol.wire.sumdb_messages import RecordBundle, SumdbReply, SumdbRequest
     from p2pmods.sources.bucket.reader import BucketReader
-    from p2pmods.sources.sumdb_client.fork_detection import PeerHeadResult
     from p2pmods.sources.sumdb_client.limits import SumdbLimits
     from p2pmods.store.files.sumdb import SumdbDirectory
 
@@ -192,6 +191,8 @@ class CachingSumdbClient:
         return self._log.head.size if self._log.head else 0, incomplete_levels(self._log)
 
     async def check_peer_head(self, note: bytes, node_id: str) -> PeerHeadResult:
+        if has_only_other_signers(note, self._log.verifier):
+            return PeerHeadResult.OTHER_KEY
         try:
             head = open_head(note, self._log.verifier)
         except MalformedData as error:

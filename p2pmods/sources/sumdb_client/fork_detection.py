@@ -62,6 +62,7 @@ class PeerHeadResult(StrEnum):
     JOINED = "joined"  # The connecting tiles have now been fetched.
     ADVANCED = "advanced"  # It is now the current head.
     LATER = "later"  # The upstream is unreachable or a rate limit applies. It is retried in a few minutes.
+    OTHER_KEY = "other key"  # The peer has another key for the database, so its head is ignored.
     FROZEN = "frozen"  # The database has contradicted itself. The alarm was raised, now or earlier.
 
 

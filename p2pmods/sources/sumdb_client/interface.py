@@ -94,7 +94,7 @@ class SumdbClient(Protocol):
 
         Anything that the bundle lacks, or everything if it is None, is requested from the same peer. Raises PeerError
         if the data fails verification, and Unavailable if the peer's tree cannot be proven consistent with the
-        current head.
+        current head or is signed only by other keys.
         """
 
     def reply(self, request: SumdbRequest) -> SumdbReply:
@@ -115,8 +115,8 @@ class SumdbClient(Protocol):
     async def check_peer_head(self, note: bytes, node_id: str) -> PeerHeadResult:
         """Check a peer's tree head for consistency with the current head. Call this when a head is first seen.
 
-        Fetches the tiles that connect the two if the upstream is reachable. Raises PeerError if the database did not
-        sign the head.
+        Fetches the tiles that connect the two if the upstream is reachable. Raises PeerError if the note is
+        malformed or has an invalid signature by the database's key.
         """
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from p2pmods.base.errors import PeerError, Unavailable
+from p2pmods.go.sumdb.note import has_only_other_signers
 from p2pmods.go.sumdb.records import Record, format_lookup
 from p2pmods.go.sumdb.tile_bundle import MAX_LEVELS
 from p2pmods.protocol.wire.sumdb_messages import (
@@ -71,6 +72,7 @@ class PeerLog:
         self._peers = peers
         self._bundle = bundle
         self._note: bytes | None = None
+        self._is_key_checked = False
         self._bundled_tiles: dict[Position, bytes] = {}
 
     async def latest(self) -> bytes:
@@ -89,6 +91,9 @@ class PeerLog:
         bundled = self._bundled_tiles.get(tile.position, b"")
         if len(bundled) >= tile.size:
             return bundled[: tile.size]
+        if not self._is_key_checked:  # A tile does not say which log it belongs to.
+            head = await self._ask(AskHead(self._log.name, None), HeadBundle, "a tree head")
+            self._check_key(head.note)
         request = AskTile(self._log.name, tile.level, tile.index, tile.width)
         reply = await self._ask(request, TileBytes, f"tile/{tile.path}")
         if len(reply.hashes) != tile.size:
@@ -105,9 +110,16 @@ class PeerLog:
 
     def _unpack(self, bundle: RecordBundle | HeadBundle) -> bytes:
         """Remember the tiles and the note in `bundle`, and return the note."""
+        self._check_key(bundle.note)
         self._note = bundle.note
         self._bundled_tiles |= {(tile.level, tile.index): tile.hashes for tile in bundle.tiles}
         return self._note
+
+    def _check_key(self, note: bytes) -> None:
+        """Raise Unavailable if the peer has another key for the database. Its data would look tampered with."""
+        if has_only_other_signers(note, self._log.verifier):
+            raise Unavailable(self.node_id, f"uses another key for {self._log.name}")
+        self._is_key_checked = True
 
     async def _ask(self, request: SumdbRequest, reply_type: type[T], what: str) -> T:
         reply = await self._peers().ask(self.node_id, request)

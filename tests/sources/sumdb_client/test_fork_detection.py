@@ -9,7 +9,6 @@ import trio
 import trio.testing
 
 from p2pmods.base.errors import PeerError
-from p2pmods.go.sumdb.note import make_signer
 from p2pmods.protocol.wire.sumdb_messages import AskHead, HeadBundle
 from p2pmods.sources.sumdb_client.fork_detection import PeerHeadResult
 from p2pmods.sources.sumdb_client.limits import SumdbLimits
@@ -92,12 +91,11 @@ async def test_check_is_deferred_while_the_upstream_is_unreachable(data: Path, s
 
 
 async def test_head_without_a_valid_signature_is_a_peer_error(data: Path, source: LogSource) -> None:
-    signer = make_signer(source.log.name, b"\7" * 32)
     note = source.log.head(200)
     text = note.partition(b"\n\n")[0] + b"\n"
     async with open_node(data, source) as node:
         await node.supported()
-        for wrong in (b"", note[:-5], text, signer.sign(text), note.replace(b"200", b"201"), b"\xff" * 100_000):
+        for wrong in (b"", note[:-5], text, note.replace(b"200", b"201"), b"\xff" * 100_000):
             with pytest.raises(PeerError, match="ann"):
                 await node.check_peer_head(wrong, "ann")
         assert node.statistics().state == "ok"

@@ -41,7 +41,6 @@ from tests.sources.sumdb_client.tampering import (
     flip,
     in_bundles,
     in_tiles,
-    signed_by_other_key,
 )
 from tests.sources.sumdb_client.world import H1, LIMITS, TOML, LogSource, file_client, go_client
 
@@ -401,7 +400,8 @@ async def test_malicious_peer_is_banned_and_leaves_no_trace(
         return
     with pytest.raises((SumdbError, Unavailable)):
         await pair.requester.prove(TOML)
-    assert [error.node_id for error in pair.cluster.banned] == ["provider"]
+    may_be_honest = attack in ("a note by another key", "another tree")  # The database may be changing its key.
+    assert [error.node_id for error in pair.cluster.banned] == ([] if may_be_honest else ["provider"])
     assert pair.requester.cached_proof(TOML) is None
     assert_only_genuine_data(pair.data, pair.offline.log)
     assert not pair.cluster.alarms
@@ -415,7 +415,7 @@ async def test_malicious_peer_is_banned_and_leaves_no_trace(
         pytest.param(in_tiles(at(0, 2), flip), id="forged old edge"),
         pytest.param(in_tiles(at(0, 3), flip), id="forged new edge"),
         pytest.param(in_tiles(at(1, 0), flip), id="forged tile at level 1"),
-        pytest.param(in_bundles(signed_by_other_key), id="note by another key"),
+        pytest.param(ATTACKS["a note by another key"], id="note by another key"),
         pytest.param(in_bundles(lambda b: evolve(b, note=b.note[:-9])), id="truncated note"),
         pytest.param(in_bundles(lambda b: evolve(b, note=b.note.replace(b"901", b"902"))), id="changed tree size"),
         pytest.param(
@@ -437,7 +437,7 @@ async def test_tampered_advance_leaves_the_old_head_in_place(
     with pytest.raises(Unavailable):
         await pair.requester.prove(newest)
     assert read_files(pair.data) == before
-    assert len(pair.cluster.banned) == 1
+    assert len(pair.cluster.banned) == (0 if tamper is ATTACKS["a note by another key"] else 1)
     assert pair.requester.cached_proof(OTHER)
     assert not pair.cluster.alarms
     pair.cluster.tampering.clear()
@@ -528,7 +528,7 @@ async def test_peer_that_disappears_is_a_peer_error(pair: ProviderAndRequester) 
 
 
 @pytest.mark.parametrize(
-    "attack", ["a forged hash in the record", "a forged tile at level 0", "another tree", "no note"]
+    "attack", ["a forged hash in the record", "a forged tile at level 0", "a cut note", "no note"]
 )
 async def test_bundle_that_fails_verification_is_a_peer_error(
     pair: ProviderAndRequester, log: ForkableLog, attack: str
