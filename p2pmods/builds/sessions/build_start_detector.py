@@ -29,6 +29,7 @@ from p2pmods.base.system.files import modified_at
 from p2pmods.base.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from pathlib import Path
 
 MAX_WATCHED: Final = 16  # temporary directories
@@ -59,12 +60,12 @@ class Signs(NamedTuple):
 
 
 class PollingWatcher:
-    """Finds new work directories by checking the watched directories at least every `interval` seconds.
+    """Finds new work directories by checking the watched directories at least every `interval()` seconds.
 
     A thread does the frequent checks, because waking the event loop costs many times as much as a check.
     """
 
-    def __init__(self, interval: float) -> None:
+    def __init__(self, interval: Callable[[], float]) -> None:
         self._interval = interval
         self._active_until = 0.0
         self._rest = 0.0
@@ -95,7 +96,7 @@ class PollingWatcher:
         """
         deadline = trio.current_time() + timeout
         while True:
-            await trio.sleep(min(self._rest, self._interval, max(timeout, 0)))
+            await trio.sleep(min(self._rest, self._interval(), max(timeout, 0)))
             with trio.move_on_at(deadline):
                 await self._wait_for_change()
             after, self._polled_at = self._polled_at, time.time_ns()
@@ -108,12 +109,13 @@ class PollingWatcher:
     async def _wait_for_change(self) -> None:
         stamps = [(str(directory), modified) for directory, (modified, *_) in self._watched.items()]
         stamps += [(str(directory), modified) for directory, modified in self._clones.items()]
+        interval = self._interval()
         is_over = threading.Event()
 
         def check_repeatedly() -> None:
             while not is_over.is_set():
                 is_active = time.monotonic() < self._active_until
-                time.sleep(min(self._interval, _ACTIVE_INTERVAL if is_active else _IDLE_INTERVAL))
+                time.sleep(min(interval, _ACTIVE_INTERVAL if is_active else _IDLE_INTERVAL))
                 checked_at = time.time_ns()
                 for directory, modified in stamps:
                     if modified_at(directory) != modified:
@@ -249,7 +251,7 @@ class InotifyWatcher:
         os.close(self._descriptor)
 
 
-def open_watcher(interval: float) -> InotifyWatcher | PollingWatcher:
+def open_watcher(interval: Callable[[], float]) -> InotifyWatcher | PollingWatcher:
     """Return the best watcher for this system. The caller closes it."""
     with suppress(OSError):
         return InotifyWatcher()

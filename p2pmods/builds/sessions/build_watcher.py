@@ -102,7 +102,7 @@ class BuildWatcher:
         while True:
             while not self._subscriptions:
                 await self._until_subscription(trio.sleep_forever)
-            with closing(open_watcher(self._poll_interval())) as detector:
+            with closing(open_watcher(self._poll_interval)) as detector:
                 async with open_tasks() as tasks:
                     await self._watch(detector, tasks)
                     tasks.cancel_scope.cancel()

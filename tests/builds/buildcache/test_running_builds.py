@@ -52,7 +52,7 @@ def test_compiling_commands_and_their_targets_are_recognized(line, targets):
 
 @pytest.mark.parametrize("make_watcher", [open_watcher, PollingWatcher])
 async def test_a_new_work_directory_is_reported_once(tmp_path, make_watcher):
-    with closing(make_watcher(0.001)) as watcher:
+    with closing(make_watcher(lambda: 0.001)) as watcher:
         watcher.watch(tmp_path)
         assert (await watcher.wait(0)).directories == []
         before = time.time_ns()
@@ -65,7 +65,7 @@ async def test_a_new_work_directory_is_reported_once(tmp_path, make_watcher):
 
 
 async def test_polling_notices_a_build_promptly_without_listing_idle_directories(tmp_path, monkeypatch):
-    watcher = PollingWatcher(3600)
+    watcher = PollingWatcher(lambda: 3600)
     watcher.watch(tmp_path)
     watcher.watch(tmp_path / "missing")
     await watcher.wait(0)
