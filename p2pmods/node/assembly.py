@@ -133,9 +133,10 @@ async def serve(parts: NodeParts, listeners: Sequence[socket.socket], task_statu
 
 
 async def _keep_node_file(parts: NodeParts, task_status: trio.TaskStatus[Node]) -> None:
-    """Have a node.json until canceled, and report the node as started once it is written.
+    """Write node.json, report the node as started, and keep the file up to date. Remove it when canceled.
 
-    Commands take that file as the sign that the node accepts requests, and take it for frozen if it then does not.
+    The file must exist only while the node accepts requests. A command that finds the file but gets no response
+    concludes that the node is frozen.
     """
     swarms = parts.core.swarms
     try:

@@ -112,9 +112,11 @@ class UpstreamChooser:
         return ProxyOrder((*before, UPSTREAM, *(after if _urls(after) else ())))
 
     def exported_proxies(self, upstream: Steps, *, is_running: bool) -> Steps:
-        """Return the list in this process's GOPROXY variable if the upstream stands for it, unlike a later node's.
+        """Return the proxies that only this process's GOPROXY environment variable lists, for saving with a project.
 
-        An explicit upstream overrides the variable for good, but only if a node was started with both.
+        A node that starts later without the variable would not know them. Usually they are returned only if they
+        are the current `upstream`. With an explicit `upstream` setting, they are returned only if the node is not
+        running: a user who starts a node with both has chosen to override the variable.
         """
         goproxy = self._first.get("GOPROXY", "")
         steps = self._proxies(goproxy)

@@ -286,6 +286,10 @@ class OpenClaims:
         if failure is not None:
             raise failure
 
+    def count_winning_hedge(self) -> None:
+        """Count a zip that a hedged request got from the upstream. The claim that it cancels is not counted."""
+        self.outcomes[UPSTREAM_ALONE] += 1
+
     def on_stop(self, home: str, stop: Stop) -> None:
         """Handle a home's notice that another node is downloading a zip that this node is downloading too."""
         claim = self._claims.get(stop.key)

@@ -29,7 +29,6 @@ from p2pmods.base.concurrency.waiting_clients import current_waiters, has_waitin
 from p2pmods.base.errors import NotFound, P2pmodsError, Refused, SourceError, StoreError, Unavailable
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.go.gomod.semver import is_pseudo_version
-from p2pmods.mesh.directory.zip_claim import UPSTREAM_ALONE
 from p2pmods.proxy.fetch.bucket_modules import PlaceholderInfo
 from p2pmods.proxy.fetch.peers.by_hash import LocalByHash
 from p2pmods.proxy.fetch.peers.claim_chain import ClaimChain
@@ -458,7 +457,7 @@ class Search:
             outcome = await self._hedge(contest, self.upstream)
             if self._is_zip and isinstance(outcome, FetchResult):
                 for mesh in peers.directories(self._key.module.path)[:1]:
-                    mesh.zip_claims.outcomes[UPSTREAM_ALONE] += 1
+                    mesh.zip_claims.count_winning_hedge()
             return outcome
 
         return await self._sources.peers.delay_account.run(contest, through_home, hedge)
