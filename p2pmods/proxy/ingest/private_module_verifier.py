@@ -343,8 +343,8 @@ class ManifestVerifier:
         self, mesh: Mesh, key: FileKey, report_conflicts: bool = True, *, with_copies: bool = False
     ) -> tuple[SignedManifest, ...]:
         """Return teammates' manifests of a version. The search goes on until enough of them list the file `key`."""
-        arguments = key, report_conflicts, with_copies
-        return await self._singleflight.get(arguments, partial(self._collect_replies, mesh, *arguments))
+        arguments = mesh, key, report_conflicts, with_copies
+        return await self._singleflight.get(arguments, partial(self._collect_replies, *arguments))
 
     async def _collect_replies(
         self, mesh: Mesh, key: FileKey, report_conflicts: bool, with_copies: bool

@@ -13,7 +13,6 @@ from tests.mesh import private_modules
 from tests.mesh.private_modules import INFO, LIB, fetch_statuses, start_author
 from tests.mesh.team.administration import create, join, remove, start, wait_whole
 from tests.mesh.team.rotation import team_mesh
-from tests.polling import wait_until
 from tests.sessions import command, go_sum
 from tests.store.module_caches import fill_module_cache
 from tests.world import zip_h1
@@ -42,10 +41,10 @@ async def start_team(cluster, **members):
 
 
 async def copy(world, client):
-    """Copy the zip. As in background work, that may take another attempt while links reconnect after a rotation."""
+    """Copy the zip over the team's newest mesh, as replication does. After a rotation, the old one is closing."""
     fetcher = client.node.fetcher._peers.private_modules
-    h1 = zip_h1(LIB, world.zips[LIB])
-    await wait_until(lambda: fetcher.copy(fetcher.mesh_for(LIB.path), ZIP, h1, client.node.foreground))
+    [name] = client.node.swarms.teams_sharing(LIB.path)
+    assert await fetcher.copy(team_mesh(client, name), ZIP, zip_h1(LIB, world.zips[LIB]), client.node.foreground)
 
 
 async def works_without_go_sum(client):

@@ -24,7 +24,7 @@ from p2pmods.proxy.ingest.fetch_result import synthesized_info
 from p2pmods.store.trust.evidence import Source, SourceKind
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.go.gomod.module import ModuleVersion
@@ -63,12 +63,28 @@ class PrivateModuleFetcher:
         """Return the mesh of the team that shares this private module path, or None."""
         return next((mesh for mesh in self._meshes() if mesh.policy.is_team_module(path)), None)
 
+    def _meshes_to_ask(self, first: Mesh, path: str) -> Iterator[Mesh]:
+        """Yield `first`, and then the other meshes of the team that shares `path`, even those that start meanwhile.
+
+        A team that is rotating its secret has two meshes for a while, and members leave the old one gradually.
+        """
+        asked: list[Mesh] = []
+        remaining = [first]
+        while remaining:
+            asked.append(remaining[0])
+            yield remaining[0]
+            remaining = [mesh for mesh in self._meshes() if mesh not in asked and mesh.policy.is_team_module(path)]
+
     async def has_conflict(self, manifest: Manifest) -> bool:
         """Return whether the version exists with other content, either signed or as a member's unsigned copy."""
-        mesh = self.mesh_for(manifest.module.path)
-        if await self._manifests.has_conflict(mesh, manifest):
-            return True
-        return mesh is not None and await self._unsigned.has_conflict(mesh, manifest)
+        if (first := self.mesh_for(manifest.module.path)) is None:
+            return await self._manifests.has_conflict(None, manifest)
+        for mesh in self._meshes_to_ask(first, manifest.module.path):
+            if await self._manifests.has_conflict(mesh, manifest):
+                return True
+            if await self._unsigned.has_conflict(mesh, manifest):
+                return True
+        return False
 
     async def fetch(
         self, mesh: Mesh, request: FetchRequest, on_received: OnReceived = None, *, is_last_resort: bool = False
@@ -77,18 +93,10 @@ class PrivateModuleFetcher:
 
         Raises Refused if the manifests rule the file out.
         """
-        asked = [mesh]
-        while (found := await self._fetch(asked[-1], request, on_received, is_last_resort)) is None:
-            # A team that is rotating its secret has two meshes for a while, and members leave the old one gradually.
-            others = (
-                candidate
-                for candidate in self._meshes()
-                if candidate not in asked and candidate.policy.is_team_module(request.key.module.path)
-            )
-            if (other := next(others, None)) is None:
-                break
-            asked.append(other)
-        return found
+        for asked in self._meshes_to_ask(mesh, request.key.module.path):
+            if (found := await self._fetch(asked, request, on_received, is_last_resort)) is not None:
+                return found
+        return None
 
     async def copy(
         self,
@@ -123,8 +131,10 @@ class PrivateModuleFetcher:
 
     async def copy_info(self, mesh: Mesh, module: ModuleVersion) -> FetchResult | None:
         """Store and return a teammate's `.info` for a version that is shared by hash, unless the store has one."""
-        found = await self._unsigned.missing_info(mesh, module)
-        return None if found is None else await self._ingest_info(FileKey(module, FileKind.INFO), *found)
+        for asked in self._meshes_to_ask(mesh, module.path):
+            if (found := await self._unsigned.missing_info(asked, module)) is not None:
+                return await self._ingest_info(FileKey(module, FileKind.INFO), *found)
+        return None
 
     async def record_use_of_copy(self, key: FileKey, h1: str) -> None:
         """Record that a build whose go.sum lists `h1` has received a file that was stored under that hash."""
@@ -137,6 +147,14 @@ class PrivateModuleFetcher:
 
         If there is no such manifest, use an unsigned copy. Call this only after the origin has failed.
         """
+        for asked in self._meshes_to_ask(mesh, key.module.path):
+            if (found := await self._fetch_copy(asked, key, local, is_last_resort)) is not None:
+                return found
+        return None
+
+    async def _fetch_copy(
+        self, mesh: Mesh, key: FileKey, local: LocalByHash, is_last_resort: bool
+    ) -> FetchResult | None:
         signed_key = FileKey(key.module, FileKind.MOD) if key.kind is FileKind.INFO else key
         if (signed := await self._manifests.expected_hash(mesh, signed_key, with_copies=True)) is None:
             return await self._fetch_unsigned(mesh, key, local, is_last_resort)
@@ -231,9 +249,14 @@ class PrivateModuleFetcher:
 
         This accepts no manifest. See `select_claimed` for `query`.
         """
-        mesh = self.mesh_for(path)
-        if mesh is None:
+        if (first := self.mesh_for(path)) is None:
             return None
+        found: list[str] = []
+        for mesh in self._meshes_to_ask(first, path):
+            found += await self._versions(mesh, path, kind, query)
+        return list(dict.fromkeys(found))
+
+    async def _versions(self, mesh: Mesh, path: str, kind: FileKind, query: str | None) -> list[str]:
         await mesh.zip_claims.wait_warmed_up()
         own = await self._unsigned.copied_versions(path)
         claimed = await mesh.version_lists.ask(path, sort_versions(own))
