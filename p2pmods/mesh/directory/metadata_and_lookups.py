@@ -202,15 +202,16 @@ class LookupClient:
             return await self.first_metadata(key, nodes[:1], held_only=True)
         return None
 
-    async def metadata_from_anyone(self, key: FileKey) -> tuple[str, MetadataBody] | None:
+    async def metadata_from_anyone(self, key: FileKey, tried: set[str]) -> tuple[str, MetadataBody] | None:
         """Get metadata after the upstream has failed: from providers of the `.mod`, or from a home's upstream.
 
-        Return None if no peer delivers it.
+        The peers in `tried` are not asked. Return None if no other peer delivers it.
         """
         holders = self._usable(await self.locate(FileKey(key.module, FileKind.MOD)))
-        found = await self.first_metadata(key, holders[: self._limits.max_providers], held_only=True)
+        untried = [node for node in holders if node not in tried]
+        found = await self.first_metadata(key, untried[: self._limits.max_providers], held_only=True)
         if found is None:
-            excluded = self._context.home_bans.avoided(now=trio.current_time()) | {self._context.node}
+            excluded = self._context.home_bans.avoided(now=trio.current_time()) | {self._context.node} | tried
             homes = self._context.rendezvous.homes(self._mod_key(key.module), excluded)
             with trio.move_on_after(self._limits.all_homes_metadata_timeout):
                 found = await self.first_metadata(key, homes, held_only=False)

@@ -282,13 +282,13 @@ class PeerFetcher:
         the caller can synthesize the `.info`.
         """
         for mesh in self.directories(key.module.path):
+            tried: set[str] = set()  # An unusable response does not always cause a ban.
             for _ in range(MAX_WRONG_RESPONSES):
-                if (found := await mesh.lookups.metadata_from_anyone(key)) is None:
+                if (found := await mesh.lookups.metadata_from_anyone(key, tried)) is None:
                     break
                 if (result := await self._ingest_metadata(mesh, key, *found)) is not None:
                     return result
-                if not mesh.bans.is_banned_for_bad_data(found[0]):  # The same peer would be asked again.
-                    break
+                tried.add(found[0])
         if key.kind is FileKind.INFO:
             mod = FileKey(key.module, FileKind.MOD)
             if any([await mesh.lookups.locate(mod) for mesh in self.directories(key.module.path)]):
