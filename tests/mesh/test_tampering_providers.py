@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+import trio
 
 from p2pmods.go.sumdb.note import make_signer
 from p2pmods.protocol.directory.messages import Location, Lookup, LookupReply
@@ -16,6 +17,7 @@ from p2pmods.protocol.transfer.messages import (
     pack_metadata,
 )
 from p2pmods.protocol.wire.sumdb_messages import RecordBundle
+from p2pmods.testing import upstream_exchange
 from simulations import upstream_faults as faults
 from tests.mesh.hostile_peer import digest, open_eve, replying, sending, versions_at
 from tests.mesh.limits import QUICK_FAILURE
@@ -66,9 +68,23 @@ async def test_next_provider_delivers_after_an_unusable_response_that_causes_no_
     world.upstream.fault(".mod", faults.status(500))
     note = make_signer(world.log.name, b"\7" * 32).sign(b"another tree\n")
     record = RecordBundle(id=0, text=b"unverifiable\n", note=note, tiles=())
+    delivered = trio.Event()
+
+    async def after_the_delivery(exchange):
+        """Delay Ann's own lookup, because she would ignore Eve's record if she already had one."""
+        await delivered.wait()
+        await upstream_exchange.send(exchange)
+
+    def has_upstream_failed():
+        if world.request_count(".mod"):
+            delivered.set()
+        return delivered.is_set()
+
+    world.upstream.fault("/lookup/", after_the_delivery)
     async with open_eve(tmp_path / "dan", ann, 2) as dan:
         at_dan = provide_in_turn(ann, eve, dan)
         eve.handlers[GetMetadata] = sending_go_mod(data, lambda: True, record)
-        dan.handlers[GetMetadata] = sending_go_mod(GO_MOD, lambda: world.request_count(".mod"))
+        dan.handlers[GetMetadata] = sending_go_mod(GO_MOD, has_upstream_failed)
         assert (await ann.file(world.publish(at_dan()), "mod")).content == GO_MOD
         assert eve.count(GetMetadata) > 0
+        assert not pair.mesh.bans.is_banned_for_bad_data(eve.node_id)
