@@ -227,6 +227,7 @@ def _open_response(
         unquote(parts.hostname or ""), parts.port, timeout=timeout, blocksize=UPLOAD_BLOCK_SIZE
     )
     try:
+        connection.connect()  # A dying node can reset the connection here, when there is no response to read.
         with contextlib.suppress(BrokenPipeError, ConnectionResetError):  # The node may reject an upload early.
             connection.request(method, parts.path.rstrip("/") + target, body, dict(headers))
         yield connection.getresponse()
