@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import socket
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -17,6 +16,7 @@ from p2pmods.cli.installer.service.managers import Background, Systemd
 from p2pmods.cli.installer.service.settings import ServiceSettings, saved_settings, write_settings
 from tests.cli.runner import p2pmods_in_process
 from tests.cli.sandbox import Sandbox
+from tests.ports import free_port
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -44,8 +44,7 @@ def linger(home: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         (programs / name).chmod(0o700)
     monkeypatch.setenv("PATH", str(programs), prepend=os.pathsep)
     monkeypatch.setenv("P2PMODS_DATA", str(home / "data"))
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        monkeypatch.setenv("P2PMODS_LISTEN", f"127.0.0.1:{probe.getsockname()[1]}")
+    monkeypatch.setenv("P2PMODS_LISTEN", f"127.0.0.1:{free_port()}")
     write_settings(ServiceSettings({"data": str(home / "data")}, {}))
     Systemd().install(Path(sys.executable))
     assert account is not None

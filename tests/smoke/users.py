@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import socket
 import subprocess
 import sys
 from dataclasses import dataclass
@@ -12,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.go.gocmd.run_go import find_go
 from tests.mac import python_path
+from tests.ports import free_port
 from tests.scripts import script
 from tests.service_managers import disable_service_managers, fake_schtasks
 
@@ -111,5 +111,4 @@ def _environment(sandbox: Sandbox, user: str) -> dict[str, str]:
 
 
 def _free_address() -> str:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return f"127.0.0.1:{probe.getsockname()[1]}"
+    return f"127.0.0.1:{free_port()}"

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import socket
 from typing import TYPE_CHECKING
 
 import trio
@@ -16,6 +15,7 @@ from p2pmods.config.state.joined_swarms import PrivateSwarm
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
 from tests.cli.sandbox import CONFIG_HOME, Sandbox, User
+from tests.ports import free_port
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -34,8 +34,7 @@ class Machine(User):
         self.goenv = self.home / "goenv"
         self.home.mkdir()
         self.goenv.write_text(f"# unsorted\nGOPROXY={sandbox.upstream.url}\nGOFLAGS=-modcacherw\n")
-        with socket.create_server(("127.0.0.1", 0)) as probe:
-            listen = f"127.0.0.1:{probe.getsockname()[1]}"
+        listen = f"127.0.0.1:{free_port()}"
         env = {
             **sandbox.env,
             "HOME": str(self.home),

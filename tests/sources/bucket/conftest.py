@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import socket
 import subprocess
 import time
 import uuid
@@ -12,6 +11,7 @@ import httpx
 import pytest
 
 from p2pmods.sources.bucket.client import Bucket
+from tests.ports import free_port
 from tests.privacy import allow_all
 
 MINIO = os.environ.get("P2PMODS_TEST_MINIO")
@@ -29,12 +29,6 @@ def use_endpoint(monkeypatch, endpoint: str) -> None:
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET_KEY)
 
 
-def unused_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
-
-
 @pytest.fixture(scope="session")
 def minio(tmp_path_factory):
     """The endpoint of a MinIO server on loopback that has the bucket BUCKET_NAME."""
@@ -42,7 +36,7 @@ def minio(tmp_path_factory):
         pytest.skip("P2PMODS_TEST_MINIO is not set")
     home = tmp_path_factory.mktemp("minio")
     (home / "data" / BUCKET_NAME).mkdir(parents=True)
-    address = f"127.0.0.1:{unused_port()}"
+    address = f"127.0.0.1:{free_port()}"
     environment = {
         "HOME": str(home),
         "PATH": os.environ["PATH"],

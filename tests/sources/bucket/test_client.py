@@ -11,8 +11,9 @@ import pytest
 
 from p2pmods.base.errors import NotFound, Refused, Unavailable, UserError
 from p2pmods.sources.bucket.client import Bucket, ObjectInfo, TooLarge
+from tests.ports import free_port
 from tests.privacy import allow_all
-from tests.sources.bucket.conftest import unused_port, use_endpoint
+from tests.sources.bucket.conftest import use_endpoint
 
 KEY = "example.com/!a~b/@v/v2.0.0+incompatible.zip"
 
@@ -50,7 +51,7 @@ async def test_a_missing_s3_bucket_is_not_mistaken_for_a_missing_object(s3_url):
 
 
 async def test_a_server_that_is_down_is_reported_in_one_line(monkeypatch):
-    use_endpoint(monkeypatch, f"http://127.0.0.1:{unused_port()}")
+    use_endpoint(monkeypatch, f"http://127.0.0.1:{free_port()}")
     with pytest.raises(Unavailable, match=r"\Abucket: .*(refused|timed out).*\Z"):
         await Bucket("s3://modules", may_send=allow_all).get(KEY, 10)
 

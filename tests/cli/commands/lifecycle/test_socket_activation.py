@@ -48,6 +48,7 @@ from p2pmods.config.settings import docker
 from p2pmods.config.values.values import Address
 from tests.cli.runner import p2pmods_in_process
 from tests.cli.sandbox import GREET, Sandbox, read_until
+from tests.ports import free_port
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -151,8 +152,7 @@ async def test_a_node_that_cannot_start_refuses_requests_and_commands_say_why(
 
 @pytest.mark.slow
 async def test_after_a_change_of_listen_the_node_serves_both_ports(sandbox: Sandbox, manager: Manager) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        new = Address(*probe.getsockname())
+    new = Address("127.0.0.1", free_port())
     flags = {"data": str(sandbox.data), "listen": str(new)}
     write_settings(ServiceSettings(flags, environment_to_save(sandbox.env), manager.address))
     async with httpx.AsyncClient(trust_env=False, timeout=60) as client:
@@ -197,8 +197,7 @@ async def test_the_socket_unit_and_goproxy_follow_a_node_that_has_moved(
     with socket.create_server(("127.0.0.1", 0)) as listener:
         old = port = Address(*listener.getsockname())
         if cause.startswith("left behind"):
-            with socket.create_server(("127.0.0.1", 0)) as probe:
-                port = Address(*probe.getsockname())
+            port = Address("127.0.0.1", free_port())
         assert (await sandbox.p2pmods("setup", "--strict", "--listen", str(port), **env)).status == 0
         port_file.write_text(str(port.port))
         write_settings(ServiceSettings({"data": str(sandbox.data)}, environment_to_save(sandbox.env | env), old))

@@ -28,6 +28,7 @@ from p2pmods.protocol.replication.messages import ID_SIZE
 from p2pmods.protocol.replication.needs import Need
 from simulations import upstream_faults as faults
 from tests.cli.sandbox import COLOR, GREET, NEWER
+from tests.ports import free_port
 from tests.scripts import script
 from tests.service_managers import fake_launchctl
 
@@ -58,8 +59,7 @@ async def succeed(user: Machine, *arguments: str, **env: str) -> str:
 
 
 def free_address() -> str:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return f"127.0.0.1:{probe.getsockname()[1]}"
+    return f"127.0.0.1:{free_port()}"
 
 
 @pytest.mark.parametrize(
