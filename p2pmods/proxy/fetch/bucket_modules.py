@@ -172,6 +172,9 @@ class BucketModules:
             return
         reason = "timed out"
         with lag_tolerant_timeout(REQUIRED_PROOF_TIMEOUT if is_last_resort else self._limits.bucket_proof_timeout):
+            if is_last_resort and self._reader.problem is not None:
+                # A lookup that began before the client waited has skipped the bucket, so its failure is not final.
+                await self._prover.start(module).wait_done()
             try:
                 await self._prover.start(module).wait()
             except (SourceError, SumdbError) as error:

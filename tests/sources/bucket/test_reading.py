@@ -12,8 +12,10 @@ from structlog.testing import capture_logs
 
 from p2pmods.base.concurrency.backoff import Backoff
 from p2pmods.base.concurrency.foreground import Foreground
+from p2pmods.base.concurrency.race import NoResult
 from p2pmods.base.concurrency.singleflight import gather
 from p2pmods.base.concurrency.supervision import open_tasks
+from p2pmods.base.concurrency.waiting_clients import wait_for_client
 from p2pmods.base.errors import Unavailable
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.sumdb.records import lookup_path
@@ -22,6 +24,7 @@ from p2pmods.sources.bucket.client import Bucket, NoPermission
 from p2pmods.sources.bucket.layout import ID_KEY
 from p2pmods.sources.bucket.limits import BucketLimits
 from p2pmods.sources.bucket.reader import BucketReader
+from p2pmods.sources.sumdb_client.sources import LogSources
 from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults as faults
 from tests.node.api.shares import shared
@@ -288,7 +291,14 @@ async def test_a_bucket_that_timed_out_earlier_is_tried_if_no_other_source_has_t
     async def probe_times_out(reader):
         reader._failed(Unavailable("bucket", "timed out"), -math.inf)
 
+    async def no_peer_has_the_record(*_arguments):
+        """Keep an early lookup, which has skipped the bucket, running until the client has joined it."""
+        await wait_for_client()
+        raise NoResult
+
     monkeypatch.setattr(BucketReader, "probe", probe_times_out)
+    monkeypatch.setattr(LogSources, "_with_peers", no_peer_has_the_record)
+    s3.fault(".zip", faults.late(0.05))
     fill_fake(s3, world)
     async with world.node(bucket="s3://modules", offline=True) as client:
         assert (await client.status())["bucket"]["problem"]
