@@ -25,9 +25,9 @@ from tests.ports import free_port
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("node_processes")]
 
-# Shortens the watchdog's timeouts once the file `hurry` exists, and counts the heartbeats.
+# Counts the heartbeats. The file `block` blocks the event loop once, and `hurry` shortens the watchdog's timeouts.
 CUSTOMIZATION = """
-import os
+import os, time
 from p2pmods.cli.installer.service import heartbeat, watchdog
 here = os.path.dirname(__file__)
 heartbeat.BEAT_INTERVAL = watchdog.CHECK_INTERVAL = 0.05
@@ -39,6 +39,13 @@ def count(*arguments):
         file.write(beat or b"")
     return beat
 watchdog._next_beat = count
+send_beat = heartbeat.Heartbeat.beat
+def beat_or_block(self):
+    if os.path.exists(here + "/block"):
+        os.rename(here + "/block", here + "/blocked")
+        time.sleep(600)
+    send_beat(self)
+heartbeat.Heartbeat.beat = beat_or_block
 watchdog.StallClock.read = lambda clock: read(clock) + watchdog.FREEZE_TIMEOUT * os.path.exists(here + "/hurry")
 """
 
@@ -80,7 +87,11 @@ def test_a_node_beats_until_it_freezes_and_is_then_replaced(data, tmp_path, monk
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     succeed("start")
     wait_until_sync(lambda: (tmp_path / "beats").read_text().endswith("rrr"), timeout=60)
-    process = freeze(data)
+    process = psutil.Process(find_node(data).pid)
+    # A node that is only stopped runs again while it logs its stacks, which can cut them short.
+    (tmp_path / "block").touch()
+    wait_until_sync((tmp_path / "blocked").exists, timeout=60)
+    process.suspend()
     (tmp_path / "hurry").touch()
     wait_until_sync(lambda: not is_alive(process), timeout=60)
     (tmp_path / "hurry").unlink()
