@@ -19,7 +19,7 @@ class FixedPrivacy:
     """Hides the paths that match `patterns` from every recipient."""
 
     state = ()
-    unchecked = doubtful = SimpleNamespace(all=frozenset, release=lambda _paths: None, on_change=Listeners())
+    unchecked = withheld = SimpleNamespace(all=frozenset, release=lambda _paths: None, on_change=Listeners())
 
     def __init__(self, patterns: str = "", goproxy: str = "off") -> None:
         self._steps = parse_goproxy(goproxy)

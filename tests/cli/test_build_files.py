@@ -9,6 +9,7 @@ import pytest
 
 from p2pmods.cli.doctor import build_files
 from p2pmods.cli.doctor.build_files import breaks_containers, check_build_files, replaces_proxy
+from p2pmods.go.gocmd.build_scripts import MAX_FILE_SIZE
 
 NODE, OTHER = "http://127.0.0.1:3070", "https://proxy.example,direct"
 SAVED = "GOPROXY := $(shell go env GOPROXY)"
@@ -50,7 +51,7 @@ def test_container_needs_a_quoted_fallback(argument, by_default, in_strict_mode)
 
 @pytest.mark.parametrize("unit", ["GOPROXY=", " ", "\n", "export ", "\"'", "$(shell ", "docker "])
 def test_largest_file_is_checked(unit):
-    text = f"{SAVED}\n" + unit * (build_files.MAX_FILE_SIZE // len(unit) // 4)
+    text = f"{SAVED}\n" + unit * (MAX_FILE_SIZE // len(unit) // 4)
     assert not replaces_proxy(text)
     assert not breaks_containers(text, is_strict=False)
 

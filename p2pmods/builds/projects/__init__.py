@@ -6,7 +6,8 @@ working tree and `repository_needs.py` for commits. `used_files.py` records the 
 fetches the rest.
 
 `needs.py` and `committed_needs.py` choose among the files in go.sum. `large_graphs.py` finds the exceptions.
-`path_review.py` withholds the paths that may be private, with the help of `licenses.py`.
+`path_review.py` withholds the paths that may be private, for the reasons in `withheld_reasons.py`. Its sources are
+`privacy_hints.py` and `cached_copies.py`.
 
 `known_project.py` has the entries of the registry, `projects_file.py` saves them, and `overflow.py` limits them.
 

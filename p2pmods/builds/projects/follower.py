@@ -27,6 +27,7 @@ from p2pmods.base.errors import UserError
 from p2pmods.base.system.file_watch import change_stamp
 from p2pmods.base.system.files import modified_at
 from p2pmods.builds.projects.location import Location, locate, real_path
+from p2pmods.builds.projects.privacy_hints import read_hints
 from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
 from p2pmods.builds.projects.repository import Repository
 from p2pmods.builds.projects.repository_needs import BATCH_SIZE, Checkout, CommitCache, Round
@@ -224,7 +225,11 @@ class Follower:
             elif not self._is_current(project, followed, has_changed):
                 changed.add(directory)
             elif any(map(has_changed, followed.commits or ())):
-                followed.commits = None
+                if _has_other_hints(project, followed.checkout):  # They must be known before the new commits are.
+                    followed.state = None
+                    changed.add(directory)
+                else:
+                    followed.commits = None
             if directory not in changed:
                 unchecked.discard(directory)
 
@@ -296,6 +301,7 @@ class Follower:
             detached_at = 0.0 if own is None else shared.git_tree(own).detached_at
             self._projects.missing.discard(directory)
             self._projects.extend_exclusions(real_path(directory), location)
+            hints = read_hints(checkout.root, tree.modules, location)
             updated = update(
                 directory,
                 tree.needs,
@@ -304,9 +310,9 @@ class Follower:
                 tree.go_lines,
                 stamp=stamp,
                 detached_at=detached_at,
-                hints=tree.hints,
+                hints=hints,
             )
-            if tree.problem or not location.is_known:
+            if tree.problem or not hints.is_complete:
                 watch.retry_at = min(watch.retry_at, time.monotonic() + self._limits.reread_interval)
         else:
             self._projects.missing.add(directory)
@@ -365,6 +371,14 @@ def _holding(lock: threading.Lock, timeout: float | None) -> Iterator[bool]:
     finally:
         if is_held:
             lock.release()
+
+
+def _has_other_hints(project: KnownProject, checkout: Checkout | None) -> bool:
+    """Return whether a script has changed the project's hints. Scripts are too numerous to be polled. Blocks."""
+    if checkout is None:
+        return False
+    modules = [module for directories in checkout.modules.values() for module in directories]
+    return read_hints(checkout.root, modules, checkout.location) != project.hints
 
 
 def _checkout(project: KnownProject, tree: WorkingTree, shared: _Pass) -> Checkout:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.builds.projects.location import UNKNOWN, Location
+from p2pmods.builds.projects.privacy_hints import PrivacyHints
 from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
 from p2pmods.protocol.replication.needs import Need
 
@@ -27,16 +28,6 @@ class BuildSettings:
 
     private: tuple[PrivateLists, ...] = ()
     toolchain: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class PrivacyHints:
-    """Whether a project itself `is_open_source`, and the paths of the `unlicensed` modules in its `vendor/`."""
-
-    is_open_source: bool = False
-    is_vendored: bool = False
-    unlicensed: frozenset[str] = frozenset()
-    scripted: str = ""  # the private patterns in its Makefile and similar files
 
 
 @dataclass(frozen=True, slots=True)

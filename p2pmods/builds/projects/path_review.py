@@ -1,56 +1,60 @@
-"""Decides for which module paths a project's settings can be trusted. The others become *doubtful*; see `Privacy`.
+"""Decides which module paths background work withholds, because they may be private although no pattern says so.
 
-A build with a warm cache or with `vendor/` works without GOPRIVATE, so its settings prove nothing. Until a download
-or the user has *confirmed* the settings for a repository, each path needs the evidence of `PublicPaths`. An
-open-source project needs no confirmation if all of its modules on this machine are open source too.
+A build with a warm cache or with `vendor/` works without GOPRIVATE, so the node may never see a project's real
+patterns. Withholding every path would leave the project unprotected in an outage. So a path is withheld only for a
+`Reason`, and only while `PublicPaths` has no evidence that it is public.
 
-Even a download may lack the patterns, if a Makefile has already fetched the private modules. So a module without
-evidence is a *suspect* if it got here without the node and has no open-source license, or if `go` has cloned it. A
-suspect keeps a download from confirming, and stays doubtful. The user can confirm it, unless it was cloned. A
-proxy before the node in GOPROXY explains a missing license, so such a module only stays unchecked.
+A download, `p2pmods get` or `p2pmods projects add` *confirms* a repository's settings, which ends most reasons. Even
+a download may lack the patterns, though, if another shell has already fetched the private modules. The owner's paths
+therefore stay withheld while one of them is *unexplained*, which means that it came to this machine without the node.
 """
 
 from __future__ import annotations
 
 import threading
 from collections import defaultdict
-from contextlib import suppress
-from functools import cache, cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from p2pmods.base.errors import MalformedData
-from p2pmods.base.system.files import read_regular
+from p2pmods.builds.projects.cached_copies import CachedCopies
 from p2pmods.builds.projects.known_caches import caches_of
-from p2pmods.builds.projects.licenses import is_open_source, unlicensed_in_vendor
+from p2pmods.builds.projects.location import locate
+from p2pmods.builds.projects.privacy_hints import owner_of, read_hints
 from p2pmods.builds.projects.registry import has_proxy
-from p2pmods.config.values.private_lists import PrivateLists, has_sumdb_mark, narrow, orders_of
+from p2pmods.builds.projects.withheld_reasons import (
+    Reason,
+    deciding_reason,
+    is_confirmed,
+    owners_of,
+    paths_of,
+    project_reasons,
+)
+from p2pmods.config.values.private_lists import PrivateLists, narrow, orders_of
 from p2pmods.config.values.proxy_order import UPSTREAM, ProxyOrder
 from p2pmods.config.values.team_patterns import subtract_patterns
 from p2pmods.go.gocmd.build_scripts import scripted_patterns
-from p2pmods.go.gomod.info import MAX_INFO, parse_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.config.privacy.privacy import Privacy
-    from p2pmods.go.gocmd.project import Project
+    from p2pmods.go.gocmd.project import GoFiles, Project
     from p2pmods.proxy.ingest.public_paths import PublicPaths
-    from p2pmods.store.module_cache import Clone, ModuleCache
     from p2pmods.store.store import Store
 
 
 class PathReview:
-    """Tells `Privacy` which paths of the projects are doubtful. The methods block, and raise StoreError."""
+    """Tells `Privacy` which paths of the projects are withheld. The methods block, and raise StoreError."""
 
     def __init__(
         self, projects: Projects, privacy: Privacy, public: PublicPaths, store: Store, default_cache: Path | None
     ) -> None:
-        self.unrouted: frozenset[str] = frozenset()  # see `review_routes`
+        self._reasons: Mapping[str, Reason] = {}  # as of the last review
+        self._without_proxy: frozenset[str] = frozenset()
         self._projects = projects
         self._privacy = privacy
         self._public = public
@@ -69,7 +73,7 @@ class PathReview:
             self._privacy.withhold(self._unknown(set(others)))
 
     def review_routes(self, missing: Iterable[str]) -> None:
-        """Set `unrouted` to those `missing` paths that are private, and that would go to a proxy on a guess.
+        """Withhold those `missing` paths that are private, and that would go to a proxy on a guess.
 
         GONOSUMDB alone leaves a path to GOPROXY, whose real value may be in a Makefile that the node has not seen.
         """
@@ -79,13 +83,12 @@ class PathReview:
         repositories: dict[str, list[KnownProject]] = defaultdict(list)
         for project in self._projects.all() if paths else ():
             repositories[project.repository].append(project)
-        unrouted = set[str]()
+        without_proxy = set[str]()
         for projects in repositories.values():
-            lists = {id(needs): needs for project in projects for needs in project.lists.values()}
-            needed = {need.path for needs in lists.values() for need in needs}
+            needed = paths_of(projects)
             if not paths.isdisjoint(needed) and not self._has_known_proxy(projects, needed):
-                unrouted |= paths & needed
-        self.unrouted = frozenset(unrouted)
+                without_proxy |= paths & needed
+        self._without_proxy = frozenset(without_proxy)
 
     def _has_known_proxy(self, projects: Sequence[KnownProject], paths: set[str]) -> bool:
         """Return whether the user, GOPROXY or a download has shown where a repository's private modules are."""
@@ -103,41 +106,64 @@ class PathReview:
 
     def is_withheld(self, path: str) -> bool:
         """Return whether background work must not download `path`."""
-        return path in self.unrouted or self._privacy.is_doubtful(path)
+        return path in self._without_proxy or self._privacy.is_withheld(path)
+
+    def reason(self, path: str) -> Reason:
+        """Return why a withheld path is withheld. Never blocks."""
+        return Reason.NO_PROXY_KNOWN if path in self._without_proxy else self._reasons.get(path, Reason.UNREAD)
 
     def keep_private(self, directory: str, paths: Iterable[str], private: Sequence[PrivateLists]) -> None:
-        """Treat as cloned those `paths` of a command that its project calls private, although its patterns do not.
+        """Firmly withhold those `paths` of a command that its project calls private, although its patterns do not.
 
         Its request would otherwise make them public, just because the user has once bypassed the Makefile.
         """
         known = self._projects.find(directory)
         patterns = [lists.narrowed().no_sumdb for lists in known.settings.private] if known else []
-        patterns.append(narrow(Patterns(scripted_patterns(Path(directory)))))
+        patterns.append(_narrowed(scripted_patterns(Path(directory)).patterns))
         if any(patterns):
             is_hidden = self._privacy.private_for_client(private).matches
             named = {path for path in set(paths) if any(item.matches(path) for item in patterns)}
-            self._privacy.remember_cloned({path for path in named if not is_hidden(path)})
+            self._privacy.withhold_firmly({path for path in named if not is_hidden(path)})
 
     def record_command(self, project: Project, private: Sequence[PrivateLists], *, has_downloaded: bool) -> None:
         """Confirm the settings of a `go` command that `has_downloaded`, or withhold what they cannot account for."""
-        known = self._projects.find(str(project.files.directory))
-        is_hidden = self._privacy.private_for_client(private).matches
-        paths = {module.path for module, _ in project.sums.modules if not is_hidden(module.path)}
+        files = project.files
+        known = self._projects.find(str(files.directory))
+        listed = {module.path for module, _ in project.sums.modules}
+        named = set(filter(self._privacy.private_for_client(private).matches, listed))
+        paths = listed - named
         copies = self._copies([known] if known else [])
-        candidates = {path for path in paths if not self._public.is_obvious(path)}
-        suspects = self._unlicensed(candidates, copies, unlicensed_in_vendor(project))
-        explained = set[str]()
-        if has_downloaded and self._privacy.has_earlier_proxy(private):
-            explained, suspects = suspects, set()
-        suspects |= self._cloned(candidates, copies)
-        if suspects := self._public.without_evidence(suspects):
-            is_confirmed = known is not None and known.is_confirmed
-            self._privacy.withhold(self._unknown(suspects if is_confirmed else candidates))
-        elif has_downloaded:
-            self._privacy.remember_unchecked(explained)
-            self._privacy.assume_public(paths)
-            if known is not None:
-                self._confirm(known, private, private)
+        reasons = self._command_reasons(files, paths, named, copies)
+        lacks_pattern = any(reason.is_firm for reason in reasons.values())
+        owned = {path for path, reason in reasons.items() if reason is not Reason.VENDORED}
+        unexplained = self._unexplained(owned, copies, vendored=paths if files.is_vendored else set())
+        if lacks_pattern or not has_downloaded:
+            is_vendored = files.is_vendored and not (known and known.is_confirmed)
+            if lacks_pattern or unexplained or is_vendored:
+                self._privacy.withhold(self._unknown(set(reasons) if is_vendored else owned))
+            return
+        if self._privacy.has_earlier_proxy(private):  # That proxy may have served them.
+            self._privacy.remember_unchecked(unexplained)
+        elif unexplained and not named:  # Patterns that match a dependency would evidently be the project's own.
+            self._privacy.withhold(self._unknown(owned))
+            paths -= owned
+        self._privacy.assume_public(paths)
+        if known is not None:
+            self._confirm(known, private, private)
+
+    def _command_reasons(
+        self, files: GoFiles, paths: set[str], named: set[str], copies: CachedCopies
+    ) -> dict[str, Reason]:
+        """Return the reasons against a command's `paths`. The node may not have read its project yet."""
+        paths = {path for path in paths if not self._public.is_obvious(path)}
+        if not paths:
+            return {}
+        hints = read_hints(files.directory, [mod.parent for mod in files.mods], locate(files.directory, [files]))
+        reasons = dict.fromkeys(paths if files.is_vendored else (), Reason.VENDORED)
+        reasons |= dict.fromkeys(() if hints.is_complete else paths, Reason.UNREAD)
+        reasons |= {path: Reason.OWNER for path in paths if self.reason(path).concerns_path}
+        reasons |= self._path_reasons(paths, named, hints.owners, hints.scripted, copies)
+        return {path: reasons[path] for path in self._public.without_evidence(set(reasons))}
 
     def with_known_settings(self, directory: str, private: tuple[PrivateLists, ...]) -> tuple[PrivateLists, ...]:
         """Add a project's known patterns and GOPROXY to those of `p2pmods get`, whose shell may lack the Makefile's.
@@ -163,13 +189,13 @@ class PathReview:
             self.keep_private(directory, paths.union(need.path for need in (*known.fetched, *known.rest)), private)
             copies = self._copies([known])
             unknown = self._unknown({path for path in paths if not any(lists.hides(path) for lists in private)})
-            trusted = self._without_cloned(unknown, copies)
-            self._privacy.assume_public(trusted)
+            cloned = self._withhold_cloned(unknown, copies)
+            self._privacy.assume_public(unknown - cloned)
             extends_upstream = UPSTREAM in self._privacy.project_proxies(known.settings.private)
             if self._privacy.is_exported(goproxy) and not extends_upstream:  # It replaces its earlier value.
                 private = self._privacy.with_lasting_order(private)
-            # A closed-source clone that no pattern explains shows that these are not the real settings.
-            if all(any(copies.licenses(path)) for path in unknown - trusted):
+            # A clone that no pattern explains shows that these are not the real settings.
+            if not cloned:
                 self._confirm(known, known.settings.private, private)
 
     def _confirm(
@@ -184,31 +210,67 @@ class PathReview:
         self._projects.confirm(known.directory, self._privacy.with_lasting_order(private))
 
     def _review_projects(self) -> None:
-        projects = self._projects.all()
-        lists = {id(needs): needs for project in projects for needs in project.lists.values()}
-        paths = {key: {need.path for need in needs} for key, needs in lists.items()}
-        all_paths = set[str]().union(*paths.values())
-        unknown = self._unknown(all_paths)
-        self._keep_direct_unchecked(all_paths - unknown)
-        # GOSUMDB=off names no path, so a confirmation with it says nothing about a build without it.
-        confirmed = {
-            (project.repository, has_sumdb_mark(project.confirmed_private))
-            for project in self._projects.known()
-            if project.is_confirmed
-        }
-        groups: dict[tuple[str, tuple[PrivateLists, ...]], list[KnownProject]] = defaultdict(list)
-        for project in projects if unknown else ():
-            groups[project.repository, project.settings.private].append(project)
-        copies = self._copies(projects)
-        doubtful = set[str]()
-        for (repository, private), members in groups.items():
-            keys = {id(needs) for project in members for needs in project.lists.values()}
-            needed = set[str]().union(*(paths[key] for key in keys))
-            pending = {path for path in needed & unknown if not any(item.hides(path) for item in private)}
-            doubtful |= pending
-            is_confirmed = not confirmed.isdisjoint([(repository, False), (repository, has_sumdb_mark(private))])
-            self._privacy.assume_public(self._trusted(members, pending, copies, is_confirmed=is_confirmed))
-        self._privacy.withhold(doubtful)
+        active = self._projects.all()
+        paths = paths_of(active)
+        unknown = self._unknown(paths)
+        self._keep_direct_unchecked(paths - unknown)
+        repositories: dict[str, list[KnownProject]] = defaultdict(list)
+        for project in self._projects.known() if unknown else ():  # A resting project's reasons still hold.
+            repositories[project.repository].append(project)
+        copies = self._copies(active)
+        verdicts: dict[str, set[Reason | None]] = defaultdict(set)
+        for repository in repositories.values():
+            for path, reason in self._review_repository(repository, unknown, copies):
+                verdicts[path].add(reason)
+        self._reasons = {path: reason for path in verdicts if (reason := deciding_reason(verdicts[path]))}
+        self._privacy.assume_public(verdicts.keys() - self._reasons.keys())
+        self._privacy.withhold(self._reasons)
+
+    def _review_repository(
+        self, repository: Sequence[KnownProject], unknown: set[str], copies: CachedCopies
+    ) -> Iterator[tuple[str, Reason | None]]:
+        """Yield the `unknown` paths of one repository's projects, each with the reason to withhold it or None."""
+        needed = paths_of(repository)
+        if needed.isdisjoint(unknown):
+            return
+        named = set(filter(self._privacy.is_named, needed))
+        scripted = {pattern for project in repository for pattern in project.hints.scripted}
+        of_paths = self._path_reasons(needed & unknown, named, owners_of(repository), scripted, copies)
+        self._withhold_cloned(set(of_paths), copies)
+        reasons = project_reasons(repository) | of_paths
+        groups: dict[tuple[PrivateLists, ...], list[KnownProject]] = defaultdict(list)
+        for project in repository:
+            groups[project.settings.private].append(project)
+        for private, members in groups.items():
+            pending = {path for path in paths_of(members) & unknown if not any(item.hides(path) for item in private)}
+            remaining = {path: reasons[path] for path in pending if path in reasons}
+            if is_confirmed(repository, private):
+                remaining = self._despite_confirmation(members, remaining, copies)
+            yield from ((path, remaining.get(path)) for path in pending)
+
+    def _path_reasons(
+        self, paths: set[str], named: set[str], owners: Iterable[str], scripted: Iterable[str], copies: CachedCopies
+    ) -> dict[str, Reason]:
+        """Return the reasons that concern `paths` themselves. Patterns have `named` other paths of their project."""
+        in_scripts = set(filter(_narrowed(scripted).matches, paths))
+        cloned = set(filter(copies.is_cloned, paths | named))
+        cloned.update(filter(self._privacy.is_firmly_withheld, paths - in_scripts))  # Their clones may be gone.
+        owners = {*owners, *copies.cloned_owners, *map(owner_of, cloned)}
+        reasons = {path: Reason.OWNER for path in paths if owner_of(path) in owners}
+        reasons |= dict.fromkeys(cloned & paths, Reason.CLONED)
+        return reasons | dict.fromkeys(in_scripts, Reason.SCRIPT)
+
+    def _despite_confirmation(
+        self, projects: Sequence[KnownProject], reasons: Mapping[str, Reason], copies: CachedCopies
+    ) -> dict[str, Reason]:
+        """Return those `reasons` that remain although the settings of these projects are confirmed."""
+        remaining = {path: reasons[path] for path in reasons if reasons[path] is not Reason.VENDORED}
+        firm = {path: reason for path, reason in reasons.items() if reason.is_firm}
+        if any(project.is_added and project.is_confirmed for project in projects):
+            self._privacy.assume_public(remaining.keys() - firm.keys())  # The user overrules other projects too.
+            return firm
+        vendored = {need.path for project in projects if project.hints.is_vendored for need in project.listed}
+        return remaining if self._unexplained(set(remaining), copies, vendored) else firm
 
     def _keep_direct_unchecked(self, paths: set[str]) -> None:
         """Require evidence for the lookup of a path that only GONOPROXY matches. A Makefile may add GONOSUMDB."""
@@ -217,88 +279,28 @@ class PathReview:
         direct = {path for path in named if privacy.may_ask_sumdb(path) and not privacy.may_ask_proxy(path)}
         privacy.remember_unchecked(self._public.without_evidence(direct))
 
-    def _trusted(
-        self, projects: Sequence[KnownProject], paths: set[str], copies: _Copies, *, is_confirmed: bool
-    ) -> set[str]:
-        """Return those of `paths` that these projects of one repository show to be public."""
-        scripted = narrow(Patterns(",".join({project.hints.scripted for project in projects})))
-        candidates = {path for path in self._without_cloned(paths, copies) if not scripted.matches(path)}
-        if not candidates or any(project.is_added and project.is_confirmed for project in projects):
-            return candidates
-        if not is_confirmed and not all(project.hints.is_open_source for project in projects):
-            return set()
-        vendored = frozenset[str]().union(*(project.hints.unlicensed for project in projects))
-        candidates -= self._unlicensed(candidates, copies, vendored)
-        if is_confirmed or (candidates == paths and any(map(copies.has_modules_of, projects))):
-            return candidates
-        return set()
-
     def _unknown(self, paths: set[str]) -> set[str]:
         return self._public.without_evidence(paths, unless=self._privacy.is_named)
 
-    def _without_cloned(self, paths: set[str], copies: _Copies) -> set[str]:
-        """Return the paths that `go` has not cloned. Only the checksum database's evidence releases the others."""
-        cloned = self._cloned(paths, copies)
-        self._privacy.remember_cloned(cloned)
-        return paths - cloned
+    def _withhold_cloned(self, paths: set[str], copies: CachedCopies) -> set[str]:
+        """Firmly withhold the paths that `go` has cloned. Return them, with those that were so already."""
+        cloned = {path for path in paths if self._privacy.is_firmly_withheld(path) or copies.is_cloned(path)}
+        self._privacy.withhold_firmly(cloned)
+        return cloned
 
-    def _cloned(self, paths: set[str], copies: _Copies) -> set[str]:
-        return {path for path in paths if self._privacy.is_cloned(path) or copies.is_cloned(path)}
+    def _unexplained(self, paths: set[str], copies: CachedCopies, vendored: set[str]) -> set[str]:
+        """Return the paths that have come to this machine without the node."""
 
-    def _unlicensed(self, paths: set[str], copies: _Copies, vendored: frozenset[str]) -> set[str]:
-        def is_suspect(path: str) -> bool:
-            is_stored = any(version.zip for version in self._store.versions(path))
-            if is_stored and self._privacy.may_prefetch(path):  # It has passed an earlier review.
-                return False
-            licenses = copies.licenses(path)
-            return path in vendored or (not all(licenses) if licenses else is_stored)
+        def is_unexplained(path: str) -> bool:
+            if any(version.zip for version in self._store.versions(path)):
+                return not self._privacy.may_prefetch(path)  # Otherwise it has passed an earlier review.
+            return path in vendored or copies.has(path)
 
-        return set(filter(is_suspect, paths))
+        return set(filter(is_unexplained, paths))
 
-    def _copies(self, projects: Iterable[KnownProject]) -> _Copies:
-        return _Copies(caches_of(projects, self._default_cache))
+    def _copies(self, projects: Iterable[KnownProject]) -> CachedCopies:
+        return CachedCopies(caches_of(projects, self._default_cache))
 
 
-class _Copies:
-    """What Go's module caches show about module paths during one review."""
-
-    def __init__(self, caches: Sequence[ModuleCache]) -> None:
-        self._caches = caches
-        self.is_cloned = cache(self._is_cloned)
-        self.licenses = cache(self._licenses)
-
-    def has_modules_of(self, project: KnownProject) -> bool:
-        """Return whether there is any module to judge the project by."""
-        return project.hints.is_vendored or any(self.licenses(need.path) for need in project.build)
-
-    def _licenses(self, path: str) -> list[bool]:
-        """Return whether each cached version is open source."""
-        return [
-            is_open_source(item.unpacked(ModuleVersion(path, version.version)))
-            for item in self._caches
-            for version in item.versions(path)
-            if item.has(FileKey(ModuleVersion(path, version.version), FileKind.ZIP))
-        ]
-
-    @cached_property
-    def _clones(self) -> list[tuple[ModuleCache, list[Clone]]]:
-        return [(item, clones) for item in self._caches if (clones := item.clones())]
-
-    def _is_cloned(self, path: str) -> bool:
-        name = f"{path}/".replace(".git/", "/")
-        for item, clones in self._clones:
-            origins = _origins(item, path)  # A vanity path differs from its repository.
-            if any(name.startswith(f"{clone.repository}/") or clone.url in origins for clone in clones):
-                return True
-        return False
-
-
-def _origins(module_cache: ModuleCache, path: str) -> list[object]:
-    """Return the repository URLs in the cached `.info` files of a path."""
-    urls: list[object] = []
-    for version in module_cache.versions(path):
-        key = FileKey(ModuleVersion(path, version.version), FileKind.INFO)
-        with suppress(OSError, MalformedData):
-            info = parse_info(read_regular(module_cache.download / key.url_path, MAX_INFO))
-            urls.append((info.origin or {}).get("URL"))
-    return urls
+def _narrowed(patterns: Iterable[str]) -> Patterns:
+    return narrow(Patterns(",".join(sorted(patterns))))

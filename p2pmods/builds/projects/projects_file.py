@@ -25,9 +25,9 @@ from p2pmods.builds.projects.known_project import (
     BuildSettings,
     Committed,
     KnownProject,
-    PrivacyHints,
 )
 from p2pmods.builds.projects.location import Location
+from p2pmods.builds.projects.privacy_hints import PrivacyHints
 from p2pmods.config.values.private_lists import decode_lists, encode_lists
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gomod.go_line import GoLine
@@ -157,10 +157,10 @@ def _to_json(saved: Saved) -> dict[str, Any]:
             **_encode_use(project),
             **{name: texts[id(project.lists[name])] for name in _NEED_LISTS},
             "go_lines": sorted(project.go_lines),
-            "open_source": project.hints.is_open_source,
+            "hints_complete": project.hints.is_complete,
             "vendored": project.hints.is_vendored,
-            "unlicensed": sort(project.hints.unlicensed),
-            "scripted_private": project.hints.scripted,
+            "owners": sort(project.hints.owners),
+            "scripted_private": ",".join(sort(project.hints.scripted)),
             "problem": project.problem,
             "stamp": saved.stamps.get(project.directory, ""),
             "rest": rests.setdefault(texts[id(project.rest)], len(rests)),
@@ -245,7 +245,7 @@ def _parse(journal: Path, saved: Any) -> Saved:
         plain = BuildMode(toolchain=str(item["toolchain"]), at=float(item["at"]))
         modules = {name: decode_paths(tuple(paths)) for name, paths in item.get("committed_modules", {}).items()}
         is_confirmed = bool(item.get("settings_confirmed"))
-        unlicensed = decode_paths(tuple(item.get("unlicensed", ())))
+        scripted = filter(None, str(item.get("scripted_private", "")).split(","))
         return KnownProject(
             str(item["directory"]),
             float(item["at"]),
@@ -265,10 +265,10 @@ def _parse(journal: Path, saved: Any) -> Saved:
             is_confirmed=is_confirmed,
             confirmed_private=decode_lists(item.get("confirmed_private", item["private"] if is_confirmed else ())),
             hints=PrivacyHints(
-                bool(item.get("open_source")),
-                bool(item.get("vendored")),
-                unlicensed,
-                str(item.get("scripted_private", "")),
+                owners=decode_paths(tuple(item.get("owners", ()))),
+                scripted=decode_paths(tuple(scripted)),
+                is_vendored=bool(item.get("vendored")),
+                is_complete=bool(item.get("hints_complete")),
             ),
             checked_out_at=float(item.get("checked_out_at", 0)),
             location=location,

@@ -38,8 +38,8 @@ from p2pmods.protocol.replication.needs import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
-    from p2pmods.builds.projects.known_project import PrivacyHints
     from p2pmods.builds.projects.limits import ProjectLimits
+    from p2pmods.builds.projects.privacy_hints import PrivacyHints
     from p2pmods.config.values.private_lists import PrivateLists
     from p2pmods.go.gocmd.arguments import GoCommand
     from p2pmods.go.gomod.go_line import GoLine
@@ -344,8 +344,7 @@ class Projects:
             if needs is not None:
                 changed = replace(changed, checked_out_at=detached_at if detached_at > old.at else 0.0)
             if hints is not None:
-                earlier = old.hints.unlicensed if problem else ()
-                changed = replace(changed, hints=replace(hints, unlicensed=hints.unlicensed.union(earlier)))
+                changed = replace(changed, hints=hints)
             if location is None:
                 return changed
             is_complete = location.is_known and not problem

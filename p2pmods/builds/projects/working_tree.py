@@ -12,13 +12,9 @@ from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
 from p2pmods.base.errors import MalformedData, UserError, describe_error
-from p2pmods.builds.projects.known_project import PrivacyHints
-from p2pmods.builds.projects.licenses import is_open_source, unlicensed_in_vendor
 from p2pmods.builds.projects.needs import Needs, needs_of
-from p2pmods.builds.projects.repository import Repository
 from p2pmods.builds.projects.required_files import check_consistency, toolchain_zip
 from p2pmods.go.gocmd.build_mode import BuildMode
-from p2pmods.go.gocmd.build_scripts import scripted_patterns
 from p2pmods.go.gocmd.project import GoFiles, load_go_mod, read_bounded, used_directories
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gocmd.toolchain_selection import deciding_line
@@ -38,14 +34,13 @@ _PROJECT_FILES: Final = ("go.mod", "go.sum", "go.work", "vendor", "vendor/module
 class Parsed:
     """What the files of one build say, wherever they are. The `needs` lack the toolchain, which `line` decides.
 
-    A vendored build needs no modules, but tidying it reads `for_tidy`. `unlicensed` is as in `PrivacyHints`.
+    A vendored build needs no modules, but tidying it reads `for_tidy`.
     """
 
     needs: Needs
     line: GoLine | None
     problem: str
     for_tidy: tuple[Need, ...] = ()
-    unlicensed: frozenset[str] = frozenset()
 
 
 class TreeParser:
@@ -71,7 +66,7 @@ class TreeParser:
         parsed = Parsed(needs, line, "")
         if files.is_vendored:
             for_tidy = self._share(Needs.of(project.needed_sums).listed)
-            parsed = replace(parsed, for_tidy=for_tidy, unlicensed=unlicensed_in_vendor(project))
+            parsed = replace(parsed, for_tidy=for_tidy)
         if _content_key(files) == key:
             self._results[key] = parsed
         return parsed
@@ -104,7 +99,6 @@ class WorkingTree:
     parsed: list[Parsed] = field(default_factory=list)
     modules: list[Path] = field(default_factory=list)  # the directories of its main modules
     builds: set[GoFiles] = field(default_factory=set)  # the files of each mode
-    hints: PrivacyHints = field(default_factory=PrivacyHints)
     go: LocalGo | None = None  # the `go` command that built it last
     go_lines: set[GoLine] = field(default_factory=set)  # the deciding line of each mode
 
@@ -155,11 +149,6 @@ def read_working_tree(
     if not tree.modules:  # Its go.work is unreadable.
         tree.modules.append(directory)
         tree.is_vendored = False
-    repository = Repository.containing(directory)
-    has_license = is_open_source(directory) or (repository is not None and is_open_source(repository.top))
-    unlicensed = frozenset[str]().union(*(parsed.unlicensed for parsed in tree.parsed))
-    has_vendor = any(item.for_tidy for item in tree.parsed)
-    tree.hints = PrivacyHints(has_license and not tree.problem, has_vendor, unlicensed, scripted_patterns(directory))
     return tree
 
 

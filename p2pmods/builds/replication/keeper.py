@@ -312,15 +312,15 @@ class Keeper:
                 yield project
 
     def _without_withheld(self, missing: dict[FileKey, _Missing]) -> dict[FileKey, _Missing]:
-        """Leave out the files of doubtful paths, unless they can be linked. Blocks."""
+        """Leave out the files of withheld paths, unless they can be linked. Blocks."""
         self._review.update(key.module.path for key, item in missing.items() if item.demand is Demand.USED)
-        doubtful = {key for key in missing if self._privacy.is_doubtful(key.module.path)}
-        held = self._fetcher.local_files.filter_held(list(doubtful)) if doubtful else set()
+        withheld = {key for key in missing if self._privacy.is_withheld(key.module.path)}
+        held = self._fetcher.local_files.filter_held(list(withheld)) if withheld else set()
         self._review.review_routes(key.module.path for key in missing)
         return {
             key: replace(item, is_withheld=self._review.is_withheld(key.module.path))
             for key, item in missing.items()
-            if key in held or key not in doubtful
+            if key in held or key not in withheld
         }
 
     def _allowed(self, project: KnownProject, needs: Iterable[Need]) -> dict[Need, PrivacyDecision]:
@@ -328,7 +328,7 @@ class Keeper:
         allowed = {}
         for need in sorted(needs, key=lambda need: (need.is_zip, need)):
             is_wanted = not need.name.endswith(".info") or self._privacy.may_tell_peers(need.path)
-            is_wanted = is_wanted or self._privacy.is_doubtful(need.path)
+            is_wanted = is_wanted or self._privacy.is_withheld(need.path)
             decision = self._privacy.for_project(project.settings.private, need.path)
             if is_wanted and decision.is_allowed and not self._inventory.is_refused(need.name):
                 allowed[need] = decision
@@ -380,11 +380,11 @@ class Keeper:
             return
         if problem is not None or not self._is_wanted(item, wishes):
             return
-        is_doubtful = self._privacy.is_doubtful(key.module.path)
+        is_withheld = self._privacy.is_withheld(key.module.path)
         request = FetchRequest(
             key,
             item.h1 or None,
-            cached_only=is_doubtful or item.is_withheld,
+            cached_only=is_withheld or item.is_withheld,
             purpose=FetchPurpose.BACKGROUND,
             privacy=privacy,
         )
@@ -393,7 +393,7 @@ class Keeper:
         count = self._attempts.get(key, _Attempts()).count + 1
         try:
             with request.applied():
-                size = await self._fetch(request, may_copy=not (is_unlisted or is_doubtful))
+                size = await self._fetch(request, may_copy=not (is_unlisted or is_withheld))
             self._arrived.add(key)
             if demand in self._allowance:
                 self._allowance[demand] -= size

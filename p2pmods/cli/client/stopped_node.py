@@ -154,7 +154,7 @@ class _DirectoryState:
                 routes,
                 None,
                 lambda: None,
-                is_withheld=lambda path: privacy is not None and privacy.is_doubtful(path),
+                is_withheld=lambda path: privacy is not None and privacy.is_withheld(path),
                 is_unfollowable=lambda lists: privacy is not None and privacy.is_unfollowable(lists),
             ),
             privacy=privacy,

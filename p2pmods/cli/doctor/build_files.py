@@ -8,20 +8,19 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.base.errors import describe_error
+from p2pmods.base.errors import UserError, describe_error
 from p2pmods.base.suggested_commands import suggest
-from p2pmods.base.system.files import read_regular
 from p2pmods.cli.doctor.project_checks import collect_findings, known_projects
 from p2pmods.config.values.pattern_normalization import is_via_node
+from p2pmods.go.gocmd.build_scripts import find_scripts, join_lines, read_script
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.node.control.health import Finding, failed, notice
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterator
 
     from p2pmods.base.reports.status import GoReport
 
-MAX_FILE_SIZE: Final = 1 << 20  # bytes
 _CHECK: Final = "Makefiles"
 _NAMES: Final = re.compile(r"(GNUm|[Mm])akefile(\.common)?|.*\.mk|\.envrc")
 _COMMENT: Final = re.compile(r"(?<!\S)#.*")
@@ -50,38 +49,26 @@ def check_build_files(data: Path, go: GoReport) -> list[Finding]:
 
 def _findings(data: Path, *, is_strict: bool) -> Iterator[Finding]:
     may_leak = is_via_node(GoSettings(os.environ).get("GONOPROXY"))
-    here = _directories([Path.cwd()])
-    for directory in here | _directories(known_projects(data) if may_leak else ()):
+    here = Path.cwd()
+    seen = set[Path]()
+    for directory in [here, *(known_projects(data) if may_leak else ())]:
         try:
-            for path, text in _read_build_files(directory):
+            paths = [path for path in find_scripts(directory, [_NAMES]) if path not in seen]
+            for path in paths:
+                seen.add(path)
+                text = read_script(path)
                 if may_leak and replaces_proxy(text):
                     yield _leak(path)
-                if directory in here and breaks_containers(text, is_strict=is_strict):
+                if directory == here and breaks_containers(text, is_strict=is_strict):
                     yield _container(path)
         except FileNotFoundError:
             continue
-        except OSError as error:
+        except (OSError, UserError) as error:
             yield _unchecked(f"{directory}: {describe_error(error)}")
 
 
-def _directories(projects: Iterable[Path]) -> dict[Path, None]:
-    """Return each project's directory, and those above it in the same repository."""
-    found: dict[Path, None] = {}
-    for project in projects:
-        upward = [project, *project.parents]
-        top = next((index for index, path in enumerate(upward) if os.path.lexists(path / ".git")), 0)
-        found |= dict.fromkeys(upward[: top + 1])
-    return found
-
-
-def _read_build_files(directory: Path) -> Iterator[tuple[Path, str]]:
-    for path in sorted(directory.iterdir()):
-        if _NAMES.fullmatch(path.name) and path.is_file():
-            yield path, read_regular(path, MAX_FILE_SIZE).decode("utf-8", "replace")
-
-
 def _statements(text: str) -> str:
-    return _COMMENT.sub("", text.replace("\r\n", "\n").replace("\\\n", " "))
+    return _COMMENT.sub("", join_lines(text))
 
 
 def replaces_proxy(text: str) -> bool:

@@ -28,8 +28,9 @@ while Go's own settings have it. The paths that such work uses stay unchecked; s
 and paths that have a verified version are exempt, because the database knows them. A path is also unchecked while
 a proxy before the upstream may have it, and stays so if that proxy serves it; see `proxy_order.py`.
 
-A path is *doubtful* if a project needs it, and neither evidence nor trusted settings show that it is public; see
-`builds/projects/path_review.py`. It is unchecked too, and the node sends it nowhere unless a client requests it.
+A path is *withheld* if no pattern matches it, but a project suggests that it is private; see
+`builds/projects/path_review.py`. The node sends it nowhere unless a client requests it. The reference page on
+projects has a table of who may hear of a private, an unchecked and a withheld path.
 
 When in doubt, everything is private: if the saved lists are unreadable or too numerous, they are replaced by `*`.
 """
@@ -49,7 +50,7 @@ from p2pmods.base.concurrency.request_context import current_context, using_cont
 from p2pmods.base.errors import StoreError
 from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.config.privacy.team_paths import SharedPaths
-from p2pmods.config.privacy.unchecked_paths import CLONED_FILE_NAME, DOUBTFUL_FILE_NAME, UncheckedPaths
+from p2pmods.config.privacy.unchecked_paths import FIRMLY_WITHHELD_FILE_NAME, WITHHELD_FILE_NAME, UncheckedPaths
 from p2pmods.config.settings.go_upstream import UpstreamChooser
 from p2pmods.config.state.secret_files import write_private_json
 from p2pmods.config.values.pattern_normalization import EMPTY_VALUES
@@ -190,8 +191,8 @@ class Privacy:
         self._settings = PrivateLists(config.private, config.no_proxy, config.no_sumdb)
         self._follows_gosumdb = config.origins["sumdb"].startswith(("go env", "default"))
         self.unchecked = UncheckedPaths(config.data)
-        self.doubtful = UncheckedPaths(config.data, DOUBTFUL_FILE_NAME)
-        self._cloned = UncheckedPaths(config.data, CLONED_FILE_NAME)
+        self.withheld = UncheckedPaths(config.data, WITHHELD_FILE_NAME)
+        self._firmly_withheld = UncheckedPaths(config.data, FIRMLY_WITHHELD_FILE_NAME)
         self._assumed_public: set[str] = set()
         self._file = config.data / FILE_NAME
         self._remembered: tuple[PrivateLists, ...] = (EVERYTHING,)  # the lists of all commands seen so far
@@ -329,8 +330,8 @@ class Privacy:
         return self.may_prefetch(path) and not self.is_unchecked(path)
 
     def may_prefetch(self, path: str) -> bool:
-        """Return whether `path` counts as public for all commands, is not doubtful, and no team's policy hides it."""
-        if self.is_doubtful(path):
+        """Return whether `path` counts as public for all commands, is not withheld, and no team's policy hides it."""
+        if self.is_withheld(path):
             return False
         client_lists = chain(_decision_for(path).project_lists, self._client_lists_for(path))
         return not self._hides(client_lists, path) and not self.shared.is_proposed(path)
@@ -453,7 +454,7 @@ class Privacy:
         if (
             is_sumdb_on
             and self.unchecked.matches(path)
-            and not self.is_cloned(path)
+            and not self.is_firmly_withheld(path)
             and self.may_forward_lookup(path)
         ):
             self.unchecked.release([path])
@@ -461,22 +462,26 @@ class Privacy:
     def is_unchecked(self, path: str) -> bool:
         """Return whether GOSUMDB=off or a doubt keeps `path` from the checksum database and from peers."""
         applies = self._skips_sumdb(_decision_for(path)) or self.unchecked.matches(path)
-        return (applies and not self._is_known_to_sumdb(path)) or self.is_doubtful(path)
+        return (applies and not self._is_known_to_sumdb(path)) or self.is_withheld(path)
 
-    def is_doubtful(self, path: str) -> bool:
+    def is_withheld(self, path: str) -> bool:
         """Return whether `path` may be private although no pattern says so. A command's own request has no doubt."""
-        has_doubt = self.is_cloned(path) or (self.doubtful.matches(path) and not self.is_assumed_public(path))
+        has_doubt = self.is_firmly_withheld(path) or (
+            self.withheld.matches(path) and not self.is_assumed_public(path)
+        )
         if not has_doubt or _decision_for(path).command_lists is not None:
             return False
         return not self.is_named(path) and not self._is_known_to_sumdb(path)
 
-    def is_cloned(self, path: str) -> bool:
-        """Return whether `go` has cloned `path` by itself, and nothing has shown since that it is public."""
-        return self._cloned.matches(path) and self.unchecked.matches(path) and not self._is_known_to_sumdb(path)
+    def is_firmly_withheld(self, path: str) -> bool:
+        """Return whether `go` has cloned `path` or a project calls it private, and no evidence says otherwise."""
+        return (
+            self._firmly_withheld.matches(path) and self.unchecked.matches(path) and not self._is_known_to_sumdb(path)
+        )
 
-    def remember_cloned(self, paths: set[str]) -> None:
-        """Keep paths doubtful and unchecked even after `assume_public`, or once their clones are gone. Blocks."""
-        self._cloned.add(paths)
+    def withhold_firmly(self, paths: set[str]) -> None:
+        """Withhold paths even after `assume_public`, or once their clones are gone. Blocks."""
+        self._firmly_withheld.add(paths)
         self.remember_unchecked(paths)
 
     def is_named(self, path: str) -> bool:
@@ -484,19 +489,19 @@ class Privacy:
         return self._hides((lists.narrowed() for lists in self._client_lists_for(path)), path)
 
     def is_assumed_public(self, path: str) -> bool:
-        return path in self._assumed_public and not self.is_cloned(path)
+        return path in self._assumed_public and not self.is_firmly_withheld(path)
 
     def assume_public(self, paths: Iterable[str]) -> None:
         """End the doubt about paths that a request or trusted settings treat as public. Patterns still apply."""
         for path in paths:
             if len(self._assumed_public) < MAX_PUBLIC_PATHS:
                 self._assumed_public.add(path)
-            self.doubtful.release([path])
+            self.withheld.release([path])
 
     def withhold(self, paths: Iterable[str]) -> None:
-        """Save `paths` as doubtful, unless they are assumed to be public. Blocks."""
-        self.doubtful.add(path for path in paths if not self.is_assumed_public(path))
-        self.doubtful.save_releases()
+        """Save `paths` as withheld, unless they are assumed to be public. Blocks."""
+        self.withheld.add(path for path in paths if not self.is_assumed_public(path))
+        self.withheld.save_releases()
 
     def is_newly_unchecked(self, path: str) -> bool:
         """Return whether the calling task must pass `path` to `remember_unchecked` before it caches a file."""
@@ -512,7 +517,7 @@ class Privacy:
         if _decision_for(path).command_lists is not None and not self._hides(
             map(PrivateLists.narrowed, self._remembered), path
         ):
-            self._cloned.release([path])
+            self._firmly_withheld.release([path])
         if _decision_for(path).command_lists is not None and self.may_tell_peers(path):
             self._record_public(path)
 
@@ -564,14 +569,14 @@ class Privacy:
     @property
     def state(self) -> tuple[object, ...]:
         """A value that changes whenever the set of private paths may have changed."""
-        counts = len(self._requested), self._revealed_count, self.unchecked.version, self.doubtful.version
+        counts = len(self._requested), self._revealed_count, self.unchecked.version, self.withheld.version
         return self._current_node_lists(), self._remembered, counts, self.shared, self._is_sumdb_off(_NO_PATTERNS)
 
     def to_json(self) -> PrivacyReport:
         """Return the status report: effective patterns, patterns only from clients, and invalid Go patterns."""
         readings, node_lists, upstream, *_ = self._current()
         problems = list(go_env_problems(readings[0])) if self._from_go else []
-        damages = self._damage, self.unchecked.damage, self.doubtful.damage, self._cloned.damage
+        damages = self._damage, self.unchecked.damage, self.withheld.damage, self._firmly_withheld.damage
         problems += [str(damage) for damage in damages if damage]
         if not upstream.is_trusted and subtract_patterns(node_lists[0].private, node_lists[0].no_proxy):
             problems.append(str(self._upstream.distrust_problem()))

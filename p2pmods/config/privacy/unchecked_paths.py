@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 FILE_NAME: Final = "unchecked.json"
-DOUBTFUL_FILE_NAME: Final = "doubtful.json"
-CLONED_FILE_NAME: Final = "cloned.json"
+WITHHELD_FILE_NAME: Final = "doubtful.json"
+FIRMLY_WITHHELD_FILE_NAME: Final = "cloned.json"
 MAX_FILE_SIZE: Final = 64 << 20  # bytes
 MAX_PATHS: Final = 100_000  # beyond this, every path counts as unchecked
 _ALL: Final = frozenset("*")

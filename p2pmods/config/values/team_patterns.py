@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 NO_PATTERNS: Final = Patterns()
 MAX_PATTERNS_LENGTH: Final = 2000  # characters; the invite then has about 3500, within MAX_INVITE_LENGTH
 # Hosts where anyone can publish under their own name.
-_OPEN_HOSTS: Final = ("github.com", "gitlab.com", "bitbucket.org", "codeberg.org", "gitee.com", "git.sr.ht")
+OPEN_HOSTS: Final = ("github.com", "gitlab.com", "bitbucket.org", "codeberg.org", "gitee.com", "git.sr.ht")
 # Hosts where all modules are public.
 _PUBLIC_HOSTS: Final = (
     *("golang.org", "google.golang.org", "cloud.google.com", "gopkg.in", "k8s.io", "sigs.k8s.io", "go.uber.org"),
@@ -77,8 +77,8 @@ def overbroad_pattern_error(pattern: str) -> str | None:
     hosts, owner = Patterns(host), rest.partition("/")[0]
     if any(map(hosts.matches, _PUBLIC_HOSTS)):
         return f"{pattern!r} matches public modules\nhint: use your organization's host, such as git.corp.example"
-    if any(map(hosts.matches, _OPEN_HOSTS)) and (not owner or any(character in owner for character in "*?[\\")):
-        return f"{pattern!r} matches public modules\nhint: include your organization, as in {_OPEN_HOSTS[0]}/corp"
+    if any(map(hosts.matches, OPEN_HOSTS)) and (not owner or any(character in owner for character in "*?[\\")):
+        return f"{pattern!r} matches public modules\nhint: include your organization, as in {OPEN_HOSTS[0]}/corp"
     return None
 
 

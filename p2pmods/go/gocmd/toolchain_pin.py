@@ -11,7 +11,9 @@ import re
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from p2pmods.go.gocmd.build_scripts import MAX_FILE_SIZE, SCRIPT_NAMES, find_scripts, read_script
+from p2pmods.base.errors import UserError
+from p2pmods.go.gocmd.build_scripts import MAX_FILE_SIZE, SCRIPT_NAMES, find_scripts
+from p2pmods.go.gocmd.project import read_bounded
 
 _RELEASE: Final = r"1\.[0-9]{1,3}(?:\.|rc)[0-9]{1,3}"
 _SETTING: Final = re.compile(rf"go({_RELEASE})(\+auto)?")
@@ -37,7 +39,7 @@ class ToolchainPin(NamedTuple):
 
     def read(self, directory: Path) -> str | None:
         """Like `setting_in`, for the working tree of the project in `directory`. Blocks."""
-        return self.setting_in(read_script(directory / self.file))
+        return self.setting_in(_read(directory / self.file))
 
 
 def find_pin(directory: Path, setting: str) -> ToolchainPin | None:
@@ -45,11 +47,23 @@ def find_pin(directory: Path, setting: str) -> ToolchainPin | None:
     if (named := _SETTING.fullmatch(setting)) is None:
         return None
     root = Path(os.path.realpath(directory))
-    for path in find_scripts(root, _NAMES):
-        for prefix, release in _releases(read_script(path)).items():
+    try:
+        paths = find_scripts(root, _NAMES)
+    except OSError:
+        return None
+    for path in paths:
+        for prefix, release in _releases(_read(path)).items():
             if release == named[1] and not prefix.endswith("v"):  # That would be a module's version.
                 return ToolchainPin(Path(os.path.relpath(path, root)).as_posix(), prefix)
     return None
+
+
+def _read(path: Path) -> bytes:
+    """Return the contents as Git has them, or nothing if the file is unreadable or too large."""
+    try:
+        return read_bounded(path, MAX_FILE_SIZE)
+    except UserError:
+        return b""
 
 
 def _releases(content: bytes) -> dict[str, str]:

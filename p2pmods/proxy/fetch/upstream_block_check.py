@@ -95,7 +95,7 @@ class UpstreamBlockCheck:
             and not self._store.verdicts.is_fresh(key.module, self._upstream.id)
             and not self._upstream.is_forced_offline
             and self._privacy.counts_as_public(key.module.path)
-            and not self._privacy.is_cloned(key.module.path)
+            and not self._privacy.is_firmly_withheld(key.module.path)
             and not any(held.source.kind is SourceKind.PUBLISHED for held in self._store.indexed_copies(key))
         )
 

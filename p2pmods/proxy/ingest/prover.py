@@ -374,7 +374,7 @@ class Prover:
         with (
             self._store.file_rows.on_change.subscribed(on_rows_changed),
             self._privacy.unchecked.on_change.subscribed(wake_soon),
-            self._privacy.doubtful.on_change.subscribed(wake_soon),
+            self._privacy.withheld.on_change.subscribed(wake_soon),
         ):
             await self._run_rounds()
 

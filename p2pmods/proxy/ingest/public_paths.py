@@ -72,15 +72,15 @@ class PublicPaths:
             paths = self._store.file_rows.unproven_in_module_cache()
             self._privacy.reveal_recorded(paths, self._has_record)
             candidates = set(filter(self._privacy.may_ask_sumdb, paths))
-            unchecked, doubtful = self._privacy.unchecked.all(), self._privacy.doubtful.all()
+            unchecked, withheld = self._privacy.unchecked.all(), self._privacy.withheld.all()
             unrequested = {path for path in candidates - self.public if not paths[path]}
-            unknown = self._unrecorded(unrequested | unchecked | doubtful)
+            unknown = self._unrecorded(unrequested | unchecked | withheld)
         except StoreError:
             self._privacy_state, self.withheld = None, frozenset()
             raise
         self.public, self.withheld = frozenset(candidates - unknown), frozenset(unknown)
         self._privacy.unchecked.release(unchecked - unknown)
-        self._privacy.assume_public(doubtful - unknown)
+        self._privacy.assume_public(withheld - unknown)
 
     def is_obvious(self, path: str) -> bool:
         """Return whether there is evidence for a project's path that needs no search. Raises StoreError."""
@@ -93,8 +93,8 @@ class PublicPaths:
     def without_evidence(self, paths: set[str], unless: Callable[[str], bool] = lambda _path: False) -> set[str]:
         """Return those of a project's `paths` that are not known to be public. Blocks. Raises StoreError."""
         candidates = {path for path in paths if not self._privacy.is_assumed_public(path) and not unless(path)}
-        doubtful = {path for path in candidates if not self.is_obvious(path)}
-        unknown = self._unrecorded(doubtful) if doubtful else set()
+        to_search = {path for path in candidates if not self.is_obvious(path)}
+        unknown = self._unrecorded(to_search) if to_search else set()
         self._privacy.assume_public(candidates - unknown)
         return unknown
 

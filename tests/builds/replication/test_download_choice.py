@@ -19,9 +19,6 @@ from tests.world import WIDGET
 
 pytestmark = pytest.mark.posix("the tests run Git with a Unix PATH")
 
-GADGET_LICENSE = f"vendor/{GADGET.path}/LICENSE.txt"
-MIT = "Permission is hereby granted, free of charge"
-
 
 @pytest.fixture
 def plans(world, monkeypatch):
@@ -90,26 +87,15 @@ async def test_checked_out_tag_is_downloaded_once_it_is_more_than_a_glance(world
 
 
 @pytest.mark.parametrize(
-    ("closed", "action", "patterns", "is_kept"),
-    [
-        ("unrelated", "use", "", True),
-        ("LICENSE", "use", "", False),
-        (GADGET_LICENSE, "use", "", False),
-        (GADGET_LICENSE, "use", GADGET.path, True),
-        (GADGET_LICENSE, "add", "", True),
-    ],
+    ("action", "patterns", "is_kept"), [("use", "", False), ("use", GADGET.path, False), ("add", "", True)]
 )
-async def test_vendored_modules_are_kept_unless_one_may_be_private(world, plans, closed, action, patterns, is_kept):
+async def test_vendored_modules_are_kept_once_the_settings_are_confirmed(world, plans, action, patterns, is_kept):
     modules = world.publish(GADGET), world.publish()
     vendor = {
         "vendor/modules.txt": "".join(
             f"# {item.path} {item.version}\n## explicit\n{item.path}\n" for item in modules
         ),
-        f"vendor/{WIDGET.path}/LICENSE": MIT,
-        GADGET_LICENSE: MIT,
-        "LICENSE": MIT,
     }
-    vendor[closed] = "Redistribution and use are prohibited."
     shop = write_files(world.directory / "shop", project_files(world, *modules) | vendor)
     async with world.node(replicate="own") as node:
         await use(node, shop, action, private=[dict.fromkeys(("private", "no_proxy", "no_sumdb"), patterns)])

@@ -1,7 +1,8 @@
-"""Background work sends a project's path only with evidence, or with settings that a download has confirmed."""
+"""Background work withholds the paths that a project suggests to be private, and no others."""
 
 from __future__ import annotations
 
+import json
 import shutil
 
 import pytest
@@ -24,22 +25,24 @@ pytestmark = pytest.mark.slow
 
 SECRET = ModuleVersion("corp.example/lib", "v1.0.0")
 WELL_KNOWN = ModuleVersion("golang.org/x/text", "v0.1.0")  # The keeper requests it after the others.
-MIT = "Permission is hereby granted, free of charge"
+OWNED = ModuleVersion("example.com/lib", "v1.0.0")  # The projects are called example.com/main.
+SIBLING = ModuleVersion("corp.example/sibling", "v1.0.0")
+REMOTE = {".git/objects/.keep": "", ".git/config": '[remote "origin"]\n\turl = git@git.corp.example:shop.git\n'}
 CLONE = {"cache/vcs/1.info": f"git3:https://{SECRET.path}", "cache/vcs/1/objects/pack/1": ""}
-LICENSED = {f"{SECRET}/LICENSE": MIT}
 NOT_IN_SUMDB = {"private": "corp.example", "no_proxy": "none", "no_sumdb": "corp.example"}
 
 
 async def start_warm(world, cluster, extra_files):
-    for module in SECRET, WELL_KNOWN, GADGET:
+    for module in SECRET, SIBLING, OWNED, WELL_KNOWN, GADGET:
         world.publish(module)
     cache = write_files(fill_module_cache(world, world.directory / "project-cache", SECRET), extra_files)
     return await cluster.start("ann", replicate="own", module_cache=str(cache)), cache
 
 
-@pytest.mark.parametrize(("action", "extra_files"), [("use", LICENSED), ("add", CLONE)])
+@pytest.mark.parametrize(("action", "extra_files"), [("use", {}), ("add", CLONE)])
 async def test_path_without_evidence_is_only_linked(world, cluster, action, extra_files):
     node, cache = await start_warm(world, cluster, extra_files)
+    write_files(world.directory / "shop", REMOTE)
     shop = await add_project(world, node, SECRET, action=action)
     await wait_kept(node, SECRET)
     await cluster.stop(node)
@@ -57,38 +60,117 @@ async def test_path_without_evidence_is_only_linked(world, cluster, action, extr
 @pytest.mark.parametrize("evidence", ["request", "mention"])
 async def test_new_evidence_wakes_the_keeper(world, cluster, evidence):
     node = await cluster.start("ann", replicate="own")
-    await add_project(world, node, world.publish(GADGET), action="use")
+    await add_project(world, node, world.publish(OWNED), action="use")
     await wait_summary(node, lambda summary: summary["withheld"])
-    assert world.request_count(GADGET.path) == 0
-    world.publish(mod=f"module {WIDGET.path}\nrequire {GADGET.path} v0.1.0\n".encode())
-    await node.file(GADGET if evidence == "request" else WIDGET, "mod")
-    await wait_kept(node, GADGET)
+    assert world.request_count(OWNED.path) == 0
+    world.publish(mod=f"module {WIDGET.path}\nrequire {OWNED.path} v0.1.0\n".encode())
+    await node.file(OWNED if evidence == "request" else WIDGET, "mod")
+    await wait_kept(node, OWNED)
 
 
-@pytest.mark.parametrize(("extra_files", "is_public"), [(LICENSED, True), ({}, False), (LICENSED | CLONE, False)])
-async def test_open_source_project_is_public_if_its_modules_are(world, cluster, extra_files, is_public):
-    node, _ = await start_warm(world, cluster, extra_files)
-    write_files(world.directory / "shop", {"LICENSE": MIT})
-    shop = await add_project(world, node, SECRET, action="use")
-    write_files(shop, project_files(world, SECRET, GADGET, WELL_KNOWN))
-    await wait_kept(node, WELL_KNOWN)
-    assert bool(world.request_count(GADGET.path)) == is_public
+async def heard(world, node, *expected):
+    """Wait for the keeper and the lookups, and return the modules that the upstream has heard of."""
+    for module in (*expected, WELL_KNOWN):
+        await wait_kept(node, module)
+    await node.wait_proven()
+    return {module for module in (SECRET, SIBLING, OWNED, GADGET) if world.request_count(module.path)}
+
+
+@pytest.mark.parametrize(
+    ("in_project", "in_cache", "public"),
+    [
+        pytest.param({}, {}, {SECRET, SIBLING, GADGET}, id="module path"),
+        pytest.param(REMOTE, {}, {GADGET}, id="remote"),
+        pytest.param({}, CLONE, {GADGET}, id="clone"),
+        pytest.param(
+            {"build.sh": "HOST=corp.example\nexport GOPRIVATE=$HOST/lib"}, {}, {SIBLING, GADGET}, id="script"
+        ),
+        pytest.param({"vendor/modules.txt": ""}, {}, set(), id="vendored"),
+        pytest.param({".git/objects/.keep": ""}, {}, set(), id="unreadable remotes"),
+    ],
+)
+async def test_warm_project_withholds_only_what_it_suggests_to_be_private(
+    world, cluster, in_project, in_cache, public
+):
+    node, _ = await start_warm(world, cluster, in_cache)
+    write_files(world.directory / "shop", in_project)
+    await add_project(world, node, SECRET, SIBLING, OWNED, GADGET, WELL_KNOWN, action="use")
+    assert await heard(world, node, *public) == public
+
+
+@pytest.mark.parametrize(("first", "public"), [(REMOTE, {GADGET}), ({"vendor/modules.txt": ""}, {SECRET, GADGET})])
+async def test_only_a_reason_about_the_path_holds_in_another_project(world, cluster, first, public):
+    node, _ = await start_warm(world, cluster, {})
+    write_files(world.directory / "shop", first)
+    await add_project(world, node, SECRET, action="use")
+    await wait_kept(node, SECRET)
+    await add_project(world, node, SECRET, GADGET, WELL_KNOWN, name="toy", action="use")
+    assert await heard(world, node, *public) == public
 
 
 @pytest.mark.go
-@pytest.mark.parametrize("patterns", ["", "corp.example"])
-async def test_download_confirms_only_settings_that_explain_the_cache(world, cluster, patterns):
+@pytest.mark.parametrize(
+    ("required", "patterns", "in_cache", "public"),
+    [
+        pytest.param([], "", {}, {SIBLING, GADGET}, id="nothing unexplained"),
+        pytest.param([SECRET], "", {}, {GADGET}, id="unexplained"),
+        pytest.param([SECRET], "unrelated.example", {}, {GADGET}, id="unrelated pattern"),
+        pytest.param([SECRET], "", CLONE, {GADGET}, id="unexplained clone"),
+        pytest.param([SECRET], SECRET.path, CLONE, {SIBLING, GADGET}, id="explained"),
+    ],
+)
+async def test_download_confirms_only_settings_that_explain_the_cache(
+    world, cluster, reviewed, required, patterns, in_cache, public
+):
+    node, _ = await start_warm(world, cluster, in_cache)
+    shop = write_files(project(world, [*required, world.publish()]), REMOTE)
+    await go(node, shop, "list -buildvcs=false -deps .", GOPRIVATE=patterns)
+    await wait_until(lambda: reviewed)
+    await add_project(world, node, *required, SIBLING, GADGET, WELL_KNOWN, name=shop.name, action="use")
+    assert await heard(world, node, *public) == public
+
+
+@pytest.mark.go
+async def test_download_with_the_projects_pattern_releases_the_owners_cached_module(world, cluster):
+    node, cache = await start_warm(world, cluster, {})
+    fill_module_cache(world, cache, SIBLING)
+    shop = write_files(project(world, [SECRET, SIBLING, world.publish()]), REMOTE)
+    await go(node, shop, "list -buildvcs=false -deps .", GOPRIVATE=SECRET.path)
+    await wait_until(lambda: world.request_count(f"lookup/{SIBLING}"))
+    assert world.request_count(SECRET.path) == 0
+
+
+async def test_upgrade_releases_the_paths_that_only_a_missing_license_withheld(world, cluster):
     node, _ = await start_warm(world, cluster, {})
-    shop = project(world, [SECRET, world.publish()])
-    await go(node, shop, "list -deps .", GOPRIVATE=patterns)
-    await wait_until(lambda: has(node, SECRET))
-    projects = node.node.commands.projects.projects
-    await wait_until(lambda: (known := projects.find(str(shop))) and known.is_confirmed == bool(patterns))
-    await add_project(world, node, SECRET, GADGET, WELL_KNOWN, name=shop.name, action="use")  # a plain, warm build
-    await wait_kept(node, WELL_KNOWN)
-    await node.wait_proven()
-    assert (world.request_count(SECRET.path), bool(world.request_count(GADGET.path))) == (0, bool(patterns))
-    assert any(lists.hides(SECRET.path) for lists in projects.find(str(shop)).settings.private) == bool(patterns)
+    write_files(world.directory / "shop", {".git/objects/.keep": ""})  # This withholds every path.
+    shop = await add_project(world, node, SECRET, OWNED, GADGET, WELL_KNOWN, action="use")
+    assert await heard(world, node) == set()
+    await cluster.stop(node)
+    data = node.node.config.data
+    saved = json.loads((data / "projects.json").read_text())
+    for item in saved["projects"]:
+        del item["owners"], item["hints_complete"]
+        item.update(open_source=False, unlicensed=[])
+    write_files(data, {"projects.json": json.dumps(saved)})
+    assert GADGET.path in json.loads((data / "doubtful.json").read_text())
+    write_files(shop, REMOTE)
+    node = await cluster.start("ann", replicate="own")
+    await wait_kept(node, GADGET)
+    assert await heard(world, node) == {GADGET}
+
+
+@pytest.mark.posix("the test runs Git in a shell")
+async def test_pattern_that_a_makefile_gains_applies_to_the_next_commit(world, cluster):
+    node, _ = await start_warm(world, cluster, {})
+    commit = "git add . && git -c user.name=Ann -c user.email=ann@corp.example commit -qm change"
+    origin = write_files(world.directory / "origin", project_files(world, world.publish()))
+    await trio.run_process(["sh", "-ec", f"git init -q && {commit} && git clone -q . ../shop"], cwd=origin)
+    shop = await add_project(world, node, WIDGET, action="use")
+    await wait_until(lambda: node.node.commands.projects.projects.stamps.get(str(shop)))
+    write_files(shop, {"Makefile": "export GOPRIVATE = corp.example"})
+    write_files(origin, project_files(world, SECRET, GADGET, WELL_KNOWN))
+    await trio.run_process(["sh", "-ec", f"{commit} && git -C ../shop fetch -q"], cwd=origin)
+    assert await heard(world, node) == {GADGET}
 
 
 async def test_private_path_goes_only_to_a_proxy_that_has_served_one(world, cluster):
@@ -127,13 +209,14 @@ async def test_first_private_module_of_a_confirmed_project_is_withheld(world, cl
 
 async def test_only_a_download_shows_that_a_path_is_public(world, cluster):
     node = await cluster.start("ann", replicate="own", mesh=False)
+    write_files(world.directory / "shop", REMOTE)
     shop = await add_project(world, node, world.publish(SECRET, recorded=False), action="use")
     await wait_summary(node, lambda summary: summary["withheld"])
     offline = await node.control("POST", "sessions", {"offline": True})
     for prefix, kind in (("/cached-only", "zip"), (f"/{offline['token']}", "zip"), ("", "info")):
         await node.get(f"{prefix}/{SECRET.path}/@v/{SECRET.version}.{kind}")
     await fetch_as_get(node, SECRET, offline=True, project=str(shop), go_sum=go_sum(world, SECRET))
-    assert node.node.commands.privacy.is_doubtful(SECRET.path)
+    assert node.node.commands.privacy.is_withheld(SECRET.path)
     await fetch_as_get(node, SECRET)
     await wait_kept(node, SECRET)
 
@@ -142,8 +225,8 @@ async def test_get_confirms_the_settings_for_later_commits(world, cluster):
     node = await cluster.start("ann", replicate="own", mesh=False)
     shop = write_files(world.directory / "shop", project_files(world, world.publish()))
     await fetch_as_get(node, WIDGET, project=str(shop), go_sum=go_sum(world))
-    write_files(shop, project_files(world, WIDGET, world.publish(GADGET)))
-    await wait_kept(node, GADGET)
+    write_files(shop, project_files(world, WIDGET, world.publish(OWNED)))
+    await wait_kept(node, OWNED)
 
 
 @pytest.mark.parametrize("source", ["a Makefile", "an earlier command"])
@@ -171,17 +254,17 @@ async def test_path_that_only_gonoproxy_matches_is_not_looked_up(world, cluster)
 
 async def test_a_teammates_verified_file_shows_that_a_path_is_public(world, cluster):
     bob = await start(cluster, "bob")
-    await add_project(world, bob, world.publish(GADGET), action="use")
+    await add_project(world, bob, world.publish(OWNED), action="use")
     await wait_summary(bob, lambda summary: summary["withheld"])
     ann = await start(cluster, "ann", bob)
-    await add_project(world, ann, GADGET, name="anns")
-    await wait_until(lambda: has(bob, GADGET))
+    await add_project(world, ann, OWNED, name="anns")
+    await wait_until(lambda: has(bob, OWNED))
 
 
 @pytest.mark.parametrize("described", [{"action": "use"}, {"goproxy": "http://me:secret@127.0.0.1:9"}])
 async def test_a_stopped_node_reports_the_withheld_paths_too(world, cluster, described):
     node = await cluster.start("ann", replicate="own", mesh=False)
-    await add_project(world, node, world.publish(GADGET), **described)
+    await add_project(world, node, world.publish(OWNED), **described)
     await wait_summary(node, lambda summary: summary["withheld"])
     await cluster.stop(node)
     report = await trio.to_thread.run_sync(StoppedNode(node.node.config.data).get, "projects")

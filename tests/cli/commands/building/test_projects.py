@@ -16,7 +16,6 @@ from p2pmods.builds.projects.reports import ProjectReports
 from p2pmods.config.state.joined_swarms import format_invite
 from p2pmods.node.limits import NodeLimits
 from p2pmods.node.run import run_node
-from p2pmods.store.module_cache import ModuleCache
 from p2pmods.testing.upstream import FakeUpstream
 from simulations.virtual.git_repos import GitHost
 from tests.builds.projects.samples import QUICK, write_files
@@ -197,9 +196,6 @@ async def test_teammate_builds_after_the_author_and_the_upstream_are_gone(machin
     project = sandbox.project(COLOR)
     imports = "".join(f'import _ "{module.path}"\n' for module in (COLOR, NEWER, SECRET))
     await shell(ann, "go mod download", project)  # She has used this module since before p2pmods.
-    unpacked = ModuleCache(ann.home / "mod").unpacked(COLOR)
-    unpacked.chmod(0o755)
-    (unpacked / "LICENSE").write_text("Apache License")  # Otherwise it might be private.
     command = (await ann.set_up("init", "office", "--private", SECRET.path)).splitlines()[-1]
     await bob.set_up("join", command)
     (project / "app.go").write_text(
