@@ -40,7 +40,7 @@ ENUMERATED = re.compile(r"(\.(state|kind|verdict|decided_by)|(checks|files)\[\]\
 # Which source answers first, and whether a peer has been probed yet, differs between runs. ENUMS covers these values.
 DEPENDS_ON_TIMING = re.compile(
     r"peers\[\]\.state =|\.source\.kind =|\.evidence\[\]\.(kind = )?(peer|upstream|pin|origin)"
-    r"|\.((failing|unreached|served_to)\[\]|holders)\."
+    r"|\.((failing|gaps|unreached|served_to)\[\]|holders)\."
 )
 POSTED = ("clear", "prove", "verify", "rm", "allow", "check", "take", "fetch", "pause", "swarms", "rotate/a", "share")
 MALWARE = "SECURITY ERROR\nThe module proxy considers this module to be malicious"

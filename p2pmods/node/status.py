@@ -86,6 +86,7 @@ class StatusReporter:
                 "tree": sumdb.tree_size,
                 "records": sumdb.records,
                 "problem": sumdb.problem,
+                "failure": sumdb.failure,
             },
         }
         if (bucket := self.sharing.bucket_report()) is not None:

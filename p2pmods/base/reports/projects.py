@@ -20,6 +20,15 @@ class ProjectPlace(TypedDict):
     path: NotRequired[str]  # the project's real path, relative to `repository` if it is in or beside that
 
 
+class GapReport(TypedDict):
+    """The missing module versions of a project that are in one state."""
+
+    state: str  # a `Progress`
+    modules: int
+    example: str  # PATH@VERSION
+    text: str  # all of the above, for people
+
+
 class ProjectReport(ProjectPlace):
     """Whether a project can build offline. Older nodes omit the optional keys."""
 
@@ -27,6 +36,7 @@ class ProjectReport(ProjectPlace):
     modules: int
     missing: int  # files; at least 1 if there is a `problem`, so that 0 always means ready
     names: list[str]  # the first missing files
+    gaps: NotRequired[list[GapReport]]  # the missing versions, except refused ones
     refused: NotRequired[int]  # how many of the missing files may not be used, such as a denied version's zip
     refusal: NotRequired[str]  # what happened to the first of those versions, or empty
     direct: NotRequired[int]  # how many of the missing files `go` does not request from the node
@@ -52,6 +62,7 @@ class RepositoryReport(TypedDict):
     repository: str
     state: str  # the first key of `paths`
     worst: str  # the directory of a project in that state
+    gaps: NotRequired[list[GapReport]]  # those of that project
     paths: dict[str, list[str]]  # the `path` of each project by its state, the worst first
     get: list[str]  # the first directories to pass to `p2pmods get`
     at: float

@@ -53,10 +53,11 @@ class SumdbReport(TypedDict):
     """The state of the checksum database client."""
 
     name: str
-    state: str  # "ok", "unreached" (not contacted yet), "frozen" (after conflicting tree heads) or "off"
+    state: str  # "ok", "unreached" (no tree head yet), "frozen" (after conflicting tree heads) or "off"
     tree: int | None  # the size of the latest verified tree
     records: int
     problem: str | None
+    failure: NotRequired[str | None]  # why it is "unreached", or None if no request has failed
 
 
 class BucketUploadsReport(TypedDict):

@@ -69,6 +69,7 @@ def repository_rows(projects: Sequence[ProjectReport], resting: Sequence[Resting
                 "repository": _repository(members[0]),
                 "state": state,
                 "worst": by_state[state][0]["directory"],
+                "gaps": active[0].get("gaps", []) if active else [],
                 "paths": {state: list(map(_path, some)) for state, some in by_state.items() if some},
                 "get": _get_targets(active),
                 "at": max(member["at"] for member in members),

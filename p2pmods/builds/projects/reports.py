@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from p2pmods.base.errors import StoreError
 from p2pmods.base.util.repositories import ACTIVE, describe, repository_rows
+from p2pmods.builds.projects.gaps import Progress, gap_reports
 from p2pmods.builds.projects.known_project import UNREAD
 from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
 from p2pmods.protocol.replication.needs import Need
@@ -75,6 +76,8 @@ class ProjectReports:
     replication: Callable[[], ReplicationReport | None]
     is_withheld: Callable[[str], bool] = field(kw_only=True)  # whether background work leaves a path alone
     is_unfollowable: Callable[[Iterable[PrivateLists]], bool] = field(kw_only=True)  # see `Privacy`
+    # See `Keeper.progress`. It is None if nothing downloads in the background.
+    progress: Callable[[Iterable[Need]], dict[Need, Progress]] | None = field(default=None, kw_only=True)
     _visitor: DirectoryVisitor = field(default_factory=lambda: DirectoryVisitor(RESTING_TIMEOUT), init=False)
 
     def report(self, proxies: str = "") -> ProjectsReport:
@@ -179,12 +182,14 @@ class ProjectReports:
         absent = self._find_absent(others) | marks.keys()
         missing_direct = self._find_missing_direct(projects, proxies)
         withheld = self._count_withheld(projects)
+        progress = self._progress_of(absent)
         reports: list[ProjectReport] = []
         for project in projects:
             direct = missing_direct[project.directory]
             is_held = absent.isdisjoint(project.build)
             doubtful = () if is_held and not direct else project.build
-            missing = [need.name for need in doubtful if need in absent or need in direct]
+            missing = [need for need in doubtful if need in absent or need in direct]
+            gaps = {need: progress.get(need, Progress.DIRECT) for need in missing if need not in marks}
             refused = [marks[need] for need in doubtful if need in marks] if marks else []
             has_copy = is_held and not project.problem
             reports.append(
@@ -193,7 +198,8 @@ class ProjectReports:
                     "at": project.at,
                     "modules": zip_counts[id(project.build)],
                     "missing": len(missing) or int(bool(project.problem)),
-                    "names": missing[:MAX_MISSING_NAMES],
+                    "names": [need.name for need in missing[:MAX_MISSING_NAMES]],
+                    "gaps": [] if project.problem else gap_reports(gaps),
                     "refused": len(refused),
                     "refusal": refused[0].summary if refused else "",
                     "direct": len(direct),
@@ -206,6 +212,11 @@ class ProjectReports:
                 }
             )
         return reports
+
+    def _progress_of(self, absent: set[Need]) -> dict[Need, Progress]:
+        if self.progress is None or not absent:
+            return dict.fromkeys(absent, Progress.OFF)
+        return self.progress(absent)
 
     def _count_withheld(self, projects: Sequence[KnownProject]) -> dict[str, int]:
         """Return the number of withheld paths by project. Old releases would not be downloaded in any case."""

@@ -30,6 +30,7 @@ from p2pmods.base.concurrency.request_context import FetchPurpose
 from p2pmods.base.concurrency.supervision import open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import StoreError
+from p2pmods.builds.projects.gaps import Progress
 from p2pmods.builds.projects.known_project import distinct
 from p2pmods.builds.projects.large_graphs import is_large
 from p2pmods.go.gomod.module import FileKind
@@ -156,6 +157,23 @@ class Keeper:
                 if trio.current_time() >= next_at:  # A mirror may lack hundreds of files for good.
                     next_at = self._renew_queue()
                     self._start_queued(tasks)
+
+    def progress(self, needs: Iterable[Need]) -> dict[Need, Progress]:
+        """Return what is being done about missing files of the projects. Blocks, and may run in any thread."""
+        unplanned = Progress.SKIPPED if self._state() == self._planned_state else Progress.PENDING
+        return {need: self._progress_of(need.key) or unplanned for need in needs}
+
+    def _progress_of(self, key: FileKey) -> Progress | None:
+        if self._review.is_withheld(key.module.path):
+            return Progress.WITHHELD
+        if key not in self._missing:
+            return None
+        if self.problem is not None:
+            return Progress.SUSPENDED
+        if not self._privacy.may_ask_proxy(key.module.path):
+            return Progress.PRIVATE
+        has_failed = key in self._attempts and key not in self._arrived
+        return Progress.FAILED if has_failed else Progress.FETCHING
 
     def _needs_plan(self) -> bool:
         if self._in_flight:  # Each download changes the inventory.

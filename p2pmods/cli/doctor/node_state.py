@@ -8,7 +8,7 @@ from p2pmods import __version__
 from p2pmods.base.errors import printable
 from p2pmods.cli.doctor.finding import passed, skipped
 from p2pmods.cli.report.mesh import all_peers, mesh_off_reason, online_peers, peer_name, peers_text, uploads_text
-from p2pmods.cli.report.status_summary import bucket_text, https_text
+from p2pmods.cli.report.status_summary import bucket_text, https_text, unreached_text
 from p2pmods.cli.terminal.output import upstream_text
 from p2pmods.node.control.verdict import teams
 
@@ -26,7 +26,10 @@ def describe_node(report: StatusReport) -> Iterator[Finding]:
     is_online = upstream["state"] == "online" and upstream.get("asked", True)
     yield (passed if is_online else skipped)("upstream", upstream_text(upstream))
     name = printable(sumdb["name"])
-    yield passed("checksums", name) if sumdb["state"] == "ok" else skipped("checksums", f"{name} (not contacted yet)")
+    if sumdb["state"] == "ok":
+        yield passed("checksums", name)
+    else:
+        yield skipped("checksums", f"{name} ({unreached_text(sumdb)})")
     if health["clock_error"] is None:
         yield skipped("clock", "not checked (the upstream has not reported the time yet)")
     else:

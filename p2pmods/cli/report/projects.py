@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import printable
 from p2pmods.base.suggested_commands import command_line, suggest
-from p2pmods.base.util.repositories import MAX_TARGETS, ROOT, describe, paths_text, repository_rows
+from p2pmods.base.util.repositories import MAX_TARGETS, ROOT, describe, paths_text, repository_rows, with_paths
 from p2pmods.cli.installer.service.activation import start_hint
 from p2pmods.cli.terminal.output import ago, hint_lines, plural, table
 from p2pmods.node.control.health import damaged_project_list
+from p2pmods.node.control.outage import project_names
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -54,6 +55,9 @@ def project_lines(report: ProjectsReport, *, is_running: bool, last_hint: str = 
             readiness = printable(_states_text(item), 1000)
         rows.append((printable(item["directory"], 1000), readiness, _copies(item, is_running=is_running), _use(item)))
     notes += [f"{directory}: {reason}" for reason, directory in examples.items()]
+    if gaps := gap_texts(repositories):
+        notes += [f"{text}." for text in gaps]
+        notes.append("A build that uses none of the missing modules still works offline.")
     if resting:
         notes.append(
             "The node downloads nothing for a resting project, and does not check it, until you build it again."
@@ -71,6 +75,16 @@ def project_lines(report: ProjectsReport, *, is_running: bool, last_hint: str = 
         *(["", *notes] if notes else []),
         *hint_lines(_withheld_advice() * bool(withheld), _get_advice(repositories), last_hint),
     ]
+
+
+def gap_texts(repositories: list[RepositoryReport]) -> list[str]:
+    """Say what the worst project of each repository lacks, and whether the node is fetching it."""
+    names = project_names([item["directory"] for item in repositories])
+    texts = []
+    for item in repositories:
+        name = with_paths(names[item["directory"]], item["paths"][item["state"]][:1])
+        texts += [printable(f"{name} lacks {gap['text']}", 1000) for gap in item.get("gaps", [])]
+    return texts
 
 
 def _states_text(repository: RepositoryReport) -> str:
@@ -146,7 +160,9 @@ def projects_text(summary: ProjectsSummary) -> str:
     count, replication = counts["count"], summary["replication"]
     resting = counts.get("resting", 0)
     none = "none in use" if resting else "none known yet"
-    parts = [f"{counts['ready']:,} of {plural(count, 'project')} can build offline" if count else none]
+    # A project that lacks a module may still build, because go.mod also covers tests, tools and other platforms.
+    state = "can build offline" if counts["ready"] == count else "fully cached for offline work"
+    parts = [f"{counts['ready']:,} of {plural(count, 'project')} {state}" if count else none]
     if (copies := counts["min_copies"]) is not None and copies > 1:
         which = "it" if count == 1 else "each" if counts["announced"] == count else f"{counts['announced']:,} of them"
         parts.append(f"the team has {copies:,}{' or more' * (counts['announced'] > 1)} copies of {which}")

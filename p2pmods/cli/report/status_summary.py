@@ -16,7 +16,7 @@ from p2pmods.cli.report.mesh import (
     teammates_text,
     uploads_text,
 )
-from p2pmods.cli.report.projects import projects_text
+from p2pmods.cli.report.projects import gap_texts, projects_text
 from p2pmods.cli.report.vanished import vanished_lines
 from p2pmods.cli.terminal.module_counts import join_with_and
 from p2pmods.cli.terminal.output import (
@@ -43,10 +43,12 @@ if TYPE_CHECKING:
         HttpsReport,
         SavedReport,
         StatusReport,
+        SumdbReport,
     )
 
 MAX_PROBLEMS: Final = 2  # `--verbose` lists all of them.
 MAX_VANISHED: Final = 5
+MAX_GAPS: Final = 3
 MAX_PATTERNS_LENGTH: Final = 60
 
 
@@ -110,9 +112,14 @@ def project_rows(report: StatusReport) -> list[tuple[str, str]]:
         return []
     _, unready = names_by_readiness(summary)
     is_said = any(line.endswith(abridged(unready)) for line in report["verdict"].get("outage", []))
-    if not unready or is_said:
-        return [("Projects", projects_text(summary))]
-    return labeled("Projects", [projects_text(summary), f"not ready: {abridged(unready)}"])
+    texts = [projects_text(summary)]
+    if unready and not is_said:
+        texts.append(f"not ready: {abridged(unready)}")
+    gaps = gap_texts(summary.get("repositories", []))
+    texts += gaps[:MAX_GAPS]
+    if len(gaps) > MAX_GAPS:
+        texts.append(f"run `{suggest('projects')}` to see what else is missing")
+    return labeled("Projects", texts)
 
 
 def node_text(report: StatusReport) -> str:
@@ -120,6 +127,11 @@ def node_text(report: StatusReport) -> str:
     if report["api"] is None:
         return "stopped; the next request from `go` starts it" if report.get("starts_on_demand") else "stopped"
     return f"running at {report['api']} (uptime {duration(report['uptime_s'] or 0)})"
+
+
+def unreached_text(sumdb: SumdbReport) -> str:
+    """Say why the node has nothing from the checksum database yet."""
+    return printable(sumdb.get("failure") or "not contacted yet", 300)
 
 
 def https_text(https: HttpsReport) -> str:

@@ -134,7 +134,7 @@ async def _why(node: CommandTarget, request: ControlRequest) -> WhyReport:
     report["used_by"] = used_by(active, resting)
     report["team"] = team
     report["vanished"] = vanished[0] if vanished else None
-    report["private"] = node.commands.is_unverifiable(module.path)
+    report["private"] = node.commands.is_private(module.path)
     if compiled := await trio.to_thread.run_sync(who_compiled, node.commands.store.data, str(module)):
         report["compiled"] = compiled
     return report
@@ -143,7 +143,7 @@ async def _why(node: CommandTarget, request: ControlRequest) -> WhyReport:
 @route("GET", "held", allows_dashboard=True)
 async def _search(node: CommandTarget, request: ControlRequest) -> SearchReport:
     store, text = node.commands.store, request.query.get("text", "")
-    report = await trio.to_thread.run_sync(held_report, store, text, node.commands.privacy)
+    report = await trio.to_thread.run_sync(held_report, store, text, node.commands.is_private)
     if compiled := await trio.to_thread.run_sync(who_compiled, store.data, text):
         report["compiled"] = compiled
     return report

@@ -249,9 +249,9 @@ def _checksums(report: StatusReport) -> Iterator[Finding]:
     name = printable(sumdb["name"])
     if sumdb["state"] == "frozen":
         yield fixable("checksums", f"{name} signed conflicting trees, so new records are rejected", suggest("alarms"))
-    elif sumdb["state"] == "unreached" and report["held"]["unproven"]:
+    elif (cause := sumdb.get("failure")) and report["held"]["unproven"]:
         advice = "check the connection, or use a mirror with `" + suggest(f"config set sumdb '{name} URL'") + "`"
-        text = f"{name} has not been reached, so new modules cannot be verified"
+        text = f"{name} has not been reached, so new modules cannot be verified ({cause})"
         yield _symptom(report, failed("checksums", text, advice))
     elif sumdb["problem"]:
         yield _symptom(report, notice("checksums", f"checksum database: {sumdb['problem']}"))

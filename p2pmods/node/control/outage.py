@@ -94,7 +94,7 @@ def names_by_readiness(summary: ProjectsSummary) -> tuple[list[str], list[str]]:
             for row in rows
             if row["state"] in UNREADY
         }
-    names = _project_names([*ready, *unready])
+    names = project_names([*ready, *unready])
     return [names[item] for item in ready], [with_paths(names[item], paths) for item, paths in unready.items()]
 
 
@@ -103,7 +103,7 @@ def _unreachable_hosts(report: StatusReport) -> list[str]:
     return upstream.get("unreachable", []) if upstream["state"] == "offline" else []
 
 
-def _project_names(directories: list[str]) -> dict[str, str]:
+def project_names(directories: list[str]) -> dict[str, str]:
     """Map each directory to its last element, or to itself if that would be ambiguous."""
     names = {directory: PurePath(directory).name for directory in directories}
     counts = Counter(names.values())

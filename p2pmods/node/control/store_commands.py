@@ -65,8 +65,12 @@ class StoreCommands:
         self._private: int | None = None  # the number of private modules at the last `count_held`
 
     def is_unverifiable(self, path: str) -> bool:
-        """Return whether the module is private, so that the checksum database cannot verify it."""
+        """Return whether the node must not look up the module in the checksum database."""
         return self.privacy is not None and not self.privacy.may_ask_sumdb(path)
+
+    def is_private(self, path: str) -> bool:
+        """Return whether a pattern makes the module private. One that is only withheld may well be public."""
+        return self.privacy is not None and self.privacy.is_named(path) and self.is_unverifiable(path)
 
     async def in_project_thread(self, work: Callable[[], T]) -> T:
         """Call a function that looks at a project's directory, and so may block indefinitely."""
@@ -83,7 +87,7 @@ class StoreCommands:
         with suppress(StoreError):
             if self.is_scanned():
                 paths = Counter(path for path, _ in self.store.counts.unproven_zips())
-                self._private = sum(count for path, count in paths.items() if self.is_unverifiable(path))
+                self._private = sum(count for path, count in paths.items() if self.is_private(path))
         return (self._count_unproven(),)
 
     def status(self) -> StatusReport:

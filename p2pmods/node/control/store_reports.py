@@ -30,7 +30,6 @@ if TYPE_CHECKING:
         WhyReport,
     )
     from p2pmods.base.reports.status import BenefitReport, SavedReport, StatusReport, UsageReport
-    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.store.counts import StoreStatistics
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.savings import PeriodSavings
@@ -152,7 +151,7 @@ def why_report(
     }
 
 
-def held_report(store: Store, text: str, privacy: Privacy | None) -> SearchReport:
+def held_report(store: Store, text: str, is_private: Callable[[str], bool]) -> SearchReport:
     """Return the cached versions whose PATH@VERSION contains `text`, or the newest if it is empty. Blocks."""
     count, rows = store.file_rows.search(text, MAX_LISTED)
     pinned: dict[tuple[str, str], list[StoredFile]] = {}
@@ -174,7 +173,7 @@ def held_report(store: Store, text: str, privacy: Privacy | None) -> SearchRepor
                 "bytes": max([size, *(file.size for file in files)]),
                 "proven": proven,
                 "zip": has_zip or any(file.key.kind is FileKind.ZIP for file in files),
-                "private": privacy is not None and not privacy.may_ask_sumdb(path),
+                "private": is_private(path),
             }
         )
     return {"count": count + len(only_pinned), "modules": modules}

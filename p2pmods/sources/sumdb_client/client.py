@@ -251,6 +251,7 @@ class CachingSumdbClient:
             len(self._log.heads),
             alarm,
             self._files.write_error or self._heads.problem or self._checker.problem,
+            None if head else self._sources.upstream_failure,
         )
 
     def _proof(self, proven: ProvenRecord) -> Proof:

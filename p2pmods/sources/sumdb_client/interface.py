@@ -49,6 +49,8 @@ class SumdbStatistics:
     alarm: DatabaseAlarm | None = None
     # The last error with the disk or with the `go` command's head, or how many heads are still unchecked.
     problem: str | None = None
+    # Why the client is still "unreached", or None if no request has failed.
+    failure: str | None = None
 
 
 class SumdbClient(Protocol):

@@ -25,10 +25,11 @@ from p2pmods.base.errors import (
     SumdbError,
     SumdbSecurityError,
     Unavailable,
+    problem_of,
 )
 from p2pmods.sources.sumdb_client.bucket_source import BucketLog
 from p2pmods.sources.sumdb_client.peer_source import PeerLog
-from p2pmods.sources.upstream.errors import Unresponsive, Withheld
+from p2pmods.sources.upstream.errors import Abandoned, Postponed, Unresponsive, Withheld
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -62,6 +63,7 @@ class LogSources:
         nursery: Tasks,
         bucket: BucketReader | None = None,
     ) -> None:
+        self.upstream_failure: str | None = None  # why the last attempt failed, if it did
         self._bucket = bucket
         self._log = log
         self._limits = log.limits
@@ -164,10 +166,19 @@ class LogSources:
 
         With `should_fail_fast`, give up early on an unresponsive host so that peers can be tried.
         """
-        with (
-            fail_fast(0.0 if should_fail_fast else math.inf),
-            timeout_unless_client_waits(self._limits.upstream_timeout),
-        ):
+        try:
+            with fail_fast(0.0 if should_fail_fast else math.inf):
+                result = await self._with_timeout(attempt)
+        except (Abandoned, Postponed, Withheld):  # These say nothing about the upstream.
+            raise
+        except (SourceError, SumdbError, MalformedData) as error:
+            self.upstream_failure = problem_of(error).text
+            raise
+        self.upstream_failure = None
+        return result
+
+    async def _with_timeout(self, attempt: Callable[[LogSource], Awaitable[T]]) -> T:
+        with timeout_unless_client_waits(self._limits.upstream_timeout):
             return await attempt(self._upstream)
         raise Unavailable(self._log.name, f"lookup timed out after {self._limits.upstream_timeout:g} seconds")
 

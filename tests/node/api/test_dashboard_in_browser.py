@@ -235,7 +235,7 @@ async def test_the_first_screen_shows_the_projects_and_who_cannot_supply_modules
         screen = {"width": 1280, "height": 900, "deviceScaleFactor": 1, "mobile": False}
         page.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", screen)
         await open_page(page, node)
-        await in_thread(page.wait_text, "3 of 4 projects can build offline", "#projects-summary")
+        await in_thread(page.wait_text, "3 of 4 projects fully cached", "#projects-summary")
         projects, rows = page.run(VISIBLE_ROWS, "#projects"), page.run(VISIBLE_ROWS, "#members")
         assert len(projects) == 4
         assert projects[0].split()[:2] == ["tools", "unknown:"]

@@ -44,6 +44,7 @@ from p2pmods.cli.report.status_summary import (
     route_texts,
     saved_text,
     summary_lines,
+    unreached_text,
     vanished_section,
     verdict_lines,
 )
@@ -95,7 +96,6 @@ if TYPE_CHECKING:
 MAX_SHOWN = 5  # Maximum number of commands, failures and alarms to print. --json lists all of them.
 MAX_VANISHED = 100  # Maximum number of vanished versions that --verbose prints.
 HINT_MARKER = "replicate.hinted"  # The file in the data directory that exists once the user has seen the hint.
-_SUMDB_STATES = {"unreached": "not contacted yet", "frozen": "frozen because it signed conflicting trees"}
 
 
 @click.option("-v", "--verbose", is_flag=True, help="Show the full report.")
@@ -342,7 +342,8 @@ def _network_rows(report: StatusReport) -> list[tuple[str, str]]:
 def _sumdb_text(sumdb: SumdbReport | None) -> str:
     if not sumdb or sumdb.get("state") == "off":
         return "disabled"
-    details = [_SUMDB_STATES[sumdb["state"]]] if sumdb["state"] in _SUMDB_STATES else []
+    states = {"unreached": unreached_text(sumdb), "frozen": "frozen because it signed conflicting trees"}
+    details = [states[sumdb["state"]]] if sumdb["state"] in states else []
     if sumdb.get("records"):
         details.append(f"{plural(sumdb['records'], 'record')} cached")
     if sumdb.get("tree"):

@@ -50,14 +50,16 @@ export function drawProjects(report, hint) {
   const unready = inState(...UNREADY);
   const ready = inState("ready");
   const total = unready.length + ready.length;
-  const answer = `${ready.length} of ${count(total, "project")} can build offline.`;
+  const readyText = unready.length ? "fully cached for offline work" : "can build offline";
+  const answer = `${ready.length} of ${count(total, "project")} ${readyText}.`;
   drawAnswer("projects-summary", !unready.length, total ? answer : "");
   const row = (repository) => {
     const worst = report.projects.find(({ directory }) => directory === repository.worst);
     const targets = repository.get.map(shellQuote).filter(Boolean).join(" ");
+    const gaps = repository.gaps.map(({ text }) => el("span.line", ...withCode(`lacks ${text}`)));
     return [
       baseName(repository.directory),
-      [...repositoryReadiness(repository, worst), targets ? command(hint(`get ${targets}`)) : null],
+      [...repositoryReadiness(repository, worst), ...gaps, targets ? command(hint(`get ${targets}`)) : null],
       copiesText(repository) || "–",
       el("span.soft", { title: repository.directory }, repository.directory),
     ];

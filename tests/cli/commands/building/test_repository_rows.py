@@ -43,7 +43,7 @@ async def test_a_repository_is_one_row_whose_commands_work(home, sandbox):
     _, row, *_, hint = (await sandbox.p2pmods("projects")).out.splitlines()
     assert row.startswith(f"{top}  files missing in ../hot fix/tools ")
     status = (await sandbox.p2pmods("status", "--verbose")).out
-    assert "0 of 1 project can" in status
+    assert "0 of 1 project fully cached" in status
     assert "shop (../hot fix/tools)" in status
     summary = json.loads((await sandbox.p2pmods("status", "--json")).out)["projects"]
     assert (summary["ready"], summary["count"]) == (2, 3)

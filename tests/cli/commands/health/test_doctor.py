@@ -251,7 +251,7 @@ EXPIRED = [{"host": "proxy.example:443", "reason": "certificate verify failed: c
         ),
         ({"sumdb__state": "frozen"}, "checksums", "p2pmods alarms"),
         ({"sumdb__state": "off"}, "checksums", "p2pmods config"),
-        ({"sumdb__state": "unreached"}, "checksums", "mirror"),
+        ({"sumdb__state": "unreached", "sumdb__failure": "refused"}, "checksums", "mirror"),
         ({"health__clock_error": -4000.0}, "clock", "time synchronization"),
         ({"mesh__unreached": [{"address": "h:1", "reason": "refused"}]}, "peers", "peer address"),
         ({"mesh__role": "leaf"}, "firewall", "TCP and UDP on port 3071"),
@@ -279,6 +279,7 @@ def test_each_problem_in_the_node_status_has_a_remedy(changes: dict[str, Any], n
 
 
 def test_deliberate_or_transient_states_are_not_problems() -> None:
+    assert failures_in(make_report(sumdb__state="unreached", sumdb__failure=None)) == []
     assert failures_in(make_report(mesh__role="leaf", uptime_s=5.0)) == []
     assert failures_in(make_report(mesh__role="leaf", peers=[], swarms=[{**PUBLIC, "members": 0}])) == []
     assert failures_in(make_report(mesh__reluctance="the battery is at 20 %")) == []
