@@ -13,11 +13,11 @@ if TYPE_CHECKING:
 _SETTINGS: Final = ("-c", "user.name=bench", "-c", "user.email=bench@example.com")
 
 
-def git(directory: Path, *arguments: str, check: bool = True) -> str:
+def git(directory: Path, *arguments: str, check: bool = True, stdin: str = "") -> str:
     """Run Git without the user's settings, and return its output."""
     environ = {**os.environ, "GIT_CONFIG_GLOBAL": os.devnull}
     command = ["git", *_SETTINGS, "-c", "core.quotePath=false", *arguments]
-    done = subprocess.run(command, cwd=directory, env=environ, check=check, capture_output=True)
+    done = subprocess.run(command, cwd=directory, env=environ, input=stdin.encode(), check=check, capture_output=True)
     return done.stdout.decode(errors="replace").strip()
 
 

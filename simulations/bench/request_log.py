@@ -14,6 +14,7 @@ class Event:
     """A new connection (CONNECT), a request (GET, POST or PROBE) or the end of a response (DONE), in Unix time."""
 
     time: float
+    client: str  # its IP address
     kind: str
     path: str = ""
     status: str = ""
@@ -28,8 +29,9 @@ def read_events(log: Path) -> list[Event]:
     return [_parse_event(*line.split()) for line in log.read_text().splitlines()]
 
 
-def _parse_event(time: str, _client: str, kind: str, *response: str) -> Event:
+def _parse_event(time: str, address: str, kind: str, *response: str) -> Event:
+    client = address.rpartition(":")[0]
     if kind != "DONE":
-        return Event(float(time), kind, "".join(response))
+        return Event(float(time), client, kind, "".join(response))
     path, status, size, _start = response
-    return Event(float(time), kind, path, status, int(size))
+    return Event(float(time), client, kind, path, status, int(size))

@@ -12,15 +12,25 @@ import shlex
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.go.gomod import semver
+from simulations.bench.clones.company import PRIVATE_IMPORTER, PRIVATE_OWNER
 from simulations.bench.clones.makefiles import tools_in, tools_of_targets
+from simulations.bench.everyday.mirrors import REQUIREMENT
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from simulations.bench.clones.history import Clone
 
+NEWCOMER: Final = "newcomer"  # The command that runs on a new laptop.
+PRIVATE_UPGRADE: Final = "private upgrade"
+GO_GET: Final = "go get"
 _BUILD: Final = "go list -deps ./..."
 _TEST: Final = "go list -deps -test ./..."
+_TIDY: Final = "go mod tidy -diff"
+_DOWNLOAD: Final = "go mod download"
+# The flag is the default, except with a vendor directory, from which `go` cannot list all modules.
+_LIST_MODULES: Final = "go list -mod=readonly -m all"
 _DAILY_TARGETS: Final = ("build", "test")
 _OTHER_TARGETS: Final = ("generate", "lint", "tidy")
 _BLANK_IMPORT: Final = re.compile(r'^(?:import)?\s+_ "(\w[\w.~/-]*)"', re.MULTILINE)
@@ -50,17 +60,30 @@ class Command:
 def outage_commands(clone: Clone) -> list[Command]:
     """Return the commands that apply to this repository."""
     commands = list(_working_tree_commands(clone))
-    commits = {"fetched main": clone.main, "release": clone.newest_release(), "bisection": clone.bisection()}
-    for name, commit in commits.items():
-        if commit:
-            steps = [(module, _BUILD) for module in clone.modules(commit)[:1]]
-            commands.append(Command(clone, name, commit, _lines(clone, commit, steps)))
+    builds = (
+        ("fetched main", clone.main, _BUILD),
+        (PRIVATE_UPGRADE, clone.private_upgrade, f"go list -deps ./{PRIVATE_IMPORTER}"),
+        ("release", clone.release, _BUILD),
+        ("bisection", clone.bisection, _BUILD),
+        (NEWCOMER, clone.working, _TEST),
+    )
+    commands += (_in_main_module(clone, name, commit, line) for name, commit, line in builds if commit)
     return [command for command in commands if command.lines]
 
 
-def download_command(clone: Clone) -> Command:
-    """Return what a careful developer without a node runs in advance."""
-    return in_every_module(clone, clone.working, "go mod download")
+def rival_commands(clone: Clone) -> list[Command]:
+    """Return what a careful developer without a node runs after `git fetch`."""
+    return [
+        in_every_module(clone, clone.working, _DOWNLOAD),
+        in_every_module(clone, clone.working, _TIDY),
+        _in_main_module(clone, _LIST_MODULES, clone.working, _LIST_MODULES),
+        in_every_module(clone, clone.private_upgrade, _DOWNLOAD),
+    ]
+
+
+def _in_main_module(clone: Clone, name: str, commit: str, line: str) -> Command:
+    steps = [(module, line) for module in clone.modules(commit)[:1]]
+    return Command(clone, name, commit, _lines(clone, commit, steps))
 
 
 def in_every_module(clone: Clone, commit: str, line: str) -> Command:
@@ -86,13 +109,25 @@ def _working_tree_commands(clone: Clone) -> Iterator[Command]:
     yield command("tools", *_required_tools(clone))
     for tool, is_daily in installed_tools(clone).items():
         yield command(f"install {tool}", (main, f"go install -n {tool}"), is_daily=is_daily)
-    yield command("tidy", *((module, "go mod tidy -diff") for module in (main, *others)))
+    yield command("tidy", *((module, _TIDY) for module in (main, *others)))
     if vendored := clone.lines(clone.working, "^#", f"{main}/vendor/modules.txt"):
         unit = "work" if "## workspace" in vendored else "mod"
         yield command("vendor", (main, f'go {unit} vendor -o "$TMPDIR/vendor"'))
-    # The flag is the default, except with a vendor directory, from which `go` cannot list all modules.
-    yield command("list modules", (main, "go list -mod=readonly -m all"))
+    yield command("list modules", (main, _LIST_MODULES))
     yield command("other system", (main, f"GOOS=windows {_BUILD}"), (main, f"GOOS=darwin {_BUILD}"))
+    if upgrade := next(_fetched_upgrades(clone, f"{main}/go.mod"), None):
+        yield command(GO_GET, (main, f"go get {upgrade}"))
+
+
+def _fetched_upgrades(clone: Clone, go_mod: str) -> Iterator[str]:
+    """Yield MODULE@VERSION for each direct, public requirement that main, and then a recent branch, has upgraded."""
+    text = clone.read(clone.working, go_mod)
+    direct = dict(REQUIREMENT.findall(re.sub(".*// indirect", "", text)))
+    for ref in (clone.main, *clone.recent_branches()):
+        for path, version in REQUIREMENT.findall(clone.read(ref, go_mod)):
+            is_public = f"{path} =>" not in text and not path.startswith(PRIVATE_OWNER)
+            if is_public and path in direct and semver.compare(version, direct[path]) > 0:
+                yield f"{path}@{version}"
 
 
 def _required_tools(clone: Clone) -> Iterator[tuple[str, str]]:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed
 from simulations.bench.clones.commands import first_error, in_every_module, installed_tools, pinned_toolchain
+from simulations.bench.clones.company import PRIVATE_OWNER
 from simulations.bench.clones.history import checkout_line
 from simulations.bench.everyday.mirrors import REQUIREMENT, CacheFiller
 
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     from simulations.bench.clones.commands import Command
     from simulations.bench.clones.history import Clone
     from simulations.bench.workspace import Proxy, Workspace
+    from simulations.virtual.git_repos import GitHost
 
 _MAX_UNPACKED_ZIPS: Final = 200  # at a time, to save disk space
 _LOOKUP: Final = re.compile(r"^(?:sumdb/[^/]+/)?lookup/(.+)@(.+)")
@@ -58,35 +60,39 @@ class GrowingMirror(CacheFiller):
             self._load()
             yield
 
-    def control(self, command: Command) -> tuple[Command, list[str]]:
+    def control(self, command: Command, host: GitHost) -> tuple[Command, list[str]]:
         """Return the command with only those lines that work online, and the errors of the others."""
         keys = {line: f"{command.commit} {line}" for line in command.lines}
         if untried := [line for line in command.lines if keys[line] not in self._errors]:
             with tempfile.TemporaryDirectory(dir=self._workspace.disk) as parent:
-                command.clone.create_copy(Path(parent))
-                copy = Path(parent, command.clone.name)
-                if error := self._error_of(checkout_line(command.commit), copy):
+                copy = command.clone.create_copy(Path(parent))
+                if error := self._error_of(checkout_line(command.commit), copy, host):
                     raise BenchFailed(f"{command}: {error}")
-                self._errors |= {keys[line]: self._error_of(line, copy) for line in untried}
+                self._errors |= {keys[line]: self._error_of(line, copy, host) for line in untried}
+            self._remove_private()
             self._save()
         errors = {line: self._errors[key] for line, key in keys.items()}
         working = tuple(line for line, error in errors.items() if not error)
         return replace(command, lines=working), [f"{line}: {error}" for line, error in errors.items() if error]
 
-    def fill(self, clones: Sequence[Clone]) -> None:
+    def fill(self, clones: Sequence[Clone], host: GitHost) -> None:
         """Add what a node may request beyond the files of the commands, which the control must have run."""
-        files: set[str] = set()
+        files = self.tool_zips(clones)
         for clone in clones:
             for commit in (clone.working, clone.main):
-                self.control(in_every_module(clone, commit, "go list -mod=readonly -m -e all"))
+                self.control(in_every_module(clone, commit, "go list -mod=readonly -m -e all"), host)
             files.update(self._listed_files(clone))
-            for tool in installed_tools(clone):
-                files.update(self._required_zips(tool))
-        self._add(set(map(_escaped, files)) | self._metadata())
+        self._add(set(map(escaped, files)) | self._metadata())
+
+    def tool_zips(self, clones: Sequence[Clone]) -> set[str]:
+        """Return the zips of the tools that the control has installed, and of their requirements."""
+        return {file for clone in clones for tool in installed_tools(clone) for file in self._required_zips(tool)}
 
     def fill_gaps(self, not_found: Iterable[str]) -> list[str]:
         """Try to add the files for these request paths. Return those whose 404 the real upstream would not send."""
-        files = {path: _LOOKUP.sub(r"\1/@v/\2.mod", path.lstrip("/")) for path in not_found}
+        files = {
+            path: _LOOKUP.sub(r"\1/@v/\2.mod", path.lstrip("/")) for path in not_found if PRIVATE_OWNER not in path
+        }
         self._add(set(files.values()))
         roots = [self._files, *self._files.glob("sumdb/*")]
         added = {path for path in files if any((root / path.lstrip("/")).exists() for root in roots)}
@@ -104,11 +110,12 @@ class GrowingMirror(CacheFiller):
                 yield f"golang.org/toolchain/@v/v0.0.1-{toolchain}.{platform}.zip"
 
     def _required_zips(self, tool: str) -> Iterator[str]:
-        """Yield the zips that the go.mod of PKG@VERSION requires, which a node prefetches."""
-        package, _, query = _escaped(tool).partition("@")
+        """Yield the zip of PKG@VERSION and those that its go.mod requires, which a node prefetches."""
+        package, _, query = escaped(tool).partition("@")
         for module in (Path(package), *Path(package).parents):
             for file in (self._files / module).glob("@v/*.zip"):
                 if query in (file.stem, "latest") and file.with_suffix(".mod").exists():
+                    yield str(file.relative_to(self._files))
                     required = REQUIREMENT.findall(file.with_suffix(".mod").read_text())
                     yield from (f"{path}/@v/{version}.zip" for path, version in required)
 
@@ -133,7 +140,7 @@ class GrowingMirror(CacheFiller):
         directories = (file.parent if file.name == "@latest" else file.parents[1] for file in files)
         queries = (self._module_of(directory / "@v/latest") for directory in directories)
         for line in self._for_each("list -m -e", queries).splitlines():
-            path, _, version = _escaped(line).partition(" ")
+            path, _, version = escaped(line).partition(" ")
             info = self._files / path / f"@v/{version}.info"
             if info.exists():
                 shutil.copyfile(info, self._files / path / "@latest")
@@ -158,8 +165,15 @@ class GrowingMirror(CacheFiller):
         for directory in (self._scratch / "pkg/mod").glob("*.*"):
             shutil.rmtree(directory)
 
-    def _error_of(self, line: str, directory: Path) -> str:
+    def _remove_private(self) -> None:
+        """Remove the private libraries that the control has cloned, which a public proxy would not have."""
+        for name in (f"cache/download/{PRIVATE_OWNER}", "cache/vcs", PRIVATE_OWNER):
+            if (directory := self._scratch / "pkg/mod" / name).exists():
+                shutil.rmtree(directory)
+
+    def _error_of(self, line: str, directory: Path, host: GitHost) -> str:
         environ = self._environ | {"GOTOOLCHAIN": "auto", "GOWORK": "", "TMPDIR": str(directory.parent)}
+        environ |= {"GOPRIVATE": PRIVATE_OWNER, **host.extra_env}
         timeout = self._workspace.plan.download_deadline
         done = subprocess.run(
             ["sh", "-c", line],
@@ -182,5 +196,5 @@ class GrowingMirror(CacheFiller):
         self._state_file.write_text(json.dumps({"errors": self._errors, "tried": sorted(self._tried)}, indent=1))
 
 
-def _escaped(name: str) -> str:
+def escaped(name: str) -> str:
     return re.sub("[A-Z]", lambda letter: f"!{letter[0].lower()}", name)

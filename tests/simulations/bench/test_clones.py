@@ -5,6 +5,10 @@ from __future__ import annotations
 import os
 import re
 import subprocess
+import sys
+import tempfile
+from collections import Counter
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
@@ -14,19 +18,22 @@ from p2pmods.go.gocmd.run_go import find_go
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.testing.modzips import make_module_zip
 from simulations.bench.clones.commands import first_error, outage_commands
+from simulations.bench.clones.company import PRIVATE_OWNER, make_private
 from simulations.bench.clones.history import Clone
+from simulations.bench.clones.laptops import are_readable
 from simulations.bench.clones.makefiles import tools_of_targets
 from simulations.bench.clones.mirror import GrowingMirror
-from simulations.bench.clones.results import Traffic
+from simulations.bench.clones.purposes import UNUSABLE, Purposes
+from simulations.bench.clones.results import Traffic, charged_to, format_excess
 from simulations.bench.git_project import clone, git
 from simulations.bench.plan import QUICK
-from simulations.bench.request_log import read_events
+from simulations.bench.request_log import Event, read_events
 from simulations.bench.upstream import Publisher, go_mod
 from simulations.bench.workspace import ROOT, Proxy, open_workspace, python
 from simulations.lab.netns import unavailable_reason
 
 if TYPE_CHECKING:
-    from pathlib import Path
+    from collections.abc import Iterator
 
 pytestmark = pytest.mark.posix("a shell")
 
@@ -58,18 +65,18 @@ def commit(repository: Path, month: int) -> str:
     return git(repository, "rev-parse", "HEAD")
 
 
-def publish(publisher: Publisher, name: str) -> str:
-    module = ModuleVersion(f"example.org/{name}", "v1.0.0")
+def publish(publisher: Publisher, name: str, version: str = "v1.0.0") -> str:
+    module = ModuleVersion(f"example.org/{name}", version)
     files = {"go.mod": go_mod(module.path), "p.go": b"package p\n"}
     publisher.publish(module, files["go.mod"], make_module_zip(module, files))
     return module.path
 
 
-def write_module(directory: Path, publisher: Publisher, dependency: str) -> None:
+def write_module(directory: Path, publisher: Publisher, dependency: str, version: str = "v1.0.0") -> None:
     """Write a module that imports a newly published one."""
-    path = publish(publisher, dependency)
+    path = publish(publisher, dependency, version)
     files = {
-        "go.mod": f"module example.com/{directory.name}\n\ngo 1.21\n\nrequire {path} v1.0.0\n",
+        "go.mod": f"module example.com/{directory.name}\n\ngo 1.21\n\nrequire {path} {version}\n",
         "go.sum": "".join(f"{line}\n" for line in publisher.sums[-2:]),
         "p.go": f'package p\n\nimport _ "{path}"\n',
     }
@@ -103,6 +110,56 @@ def test_each_request_is_counted_as_one_kind(tmp_path: Path) -> None:
     assert traffic.requests == dict.fromkeys(responses, 1)
     assert traffic.sizes == dict.fromkeys(responses, 7)
     assert traffic.not_found == {"/a.org/@v/list"}
+
+
+def test_the_developer_is_charged_for_what_a_teammate_downloads_in_its_place() -> None:
+    downloads = [("me", "/a", "200"), ("me", "/b", "206"), ("you", "/b", "206"), ("you", "/c", "200")]
+    charged = [Event(0, client, "DONE", path, status, 7) for client, path, status in downloads]
+    assert charged_to("me", [*charged, Event(0, "you", "DONE", "/a", "200", 7)]) == charged
+
+
+@pytest.mark.slow
+def test_excess_bytes_count_for_their_first_purpose(tmp_path: Path) -> None:
+    origin = tmp_path / "origin"
+    write(origin / "testdata", {"go.sum": "a.org/fixture v1.0.0 h1:x\n"})
+    for month in (1, 2):
+        sums = f"a.org/A v0.9.0 h1:x\na.org/A v1.{month}.0 h1:x\na.org/b v1.0.0 h1:x\na.org/c v1.0.0/go.mod h1:x\n"
+        write(origin, {"go.mod": f"module m\nrequire a.org/A v1.{month}.0\n", "go.sum": sums})
+        commit(origin, month)
+    purposes = Purposes([Clone.at(clone(origin, tmp_path / "clone"))], [])
+    expected = {
+        "/a.org/!a/@v/v1.1.0.zip": "Working tree",
+        "/a.org/!a/@v/v1.2.0.zip": "Fetched main",
+        "/a.org/b/@v/v1.0.0.zip": "Working tree, only to tidy",
+        "/a.org/!a/@v/v0.9.0.zip": UNUSABLE,
+        "/a.org/c/@v/v1.0.0.zip": UNUSABLE,
+        "/a.org/fixture/@v/v1.0.0.zip": UNUSABLE,
+    }
+    assert {path: purposes.of(path).name for path in expected} == expected
+    node = Traffic(files=Counter(dict.fromkeys(expected, 10**6)))
+    rival = Traffic(files=Counter({"/a.org/!a/@v/v1.1.0.zip": 10**6, "/a.org/d/@v/v1.0.0.zip": 10**6}))
+    table = format_excess({"node": node}, rival, purposes)
+    for row in ("Working tree +0.0", f"{UNUSABLE} +3.0", "Total +4.0"):
+        assert re.search(row, table), table
+
+
+@pytest.mark.slow
+def test_every_ref_of_a_company_has_a_private_dependency_and_no_license(tmp_path: Path) -> None:
+    origin = tmp_path / "origin"
+    write(origin, {"go.mod": "module m\n", "LICENSE.txt": "MIT", "README.md": "# License\n", "license.go": ""})
+    git(origin, "tag", "-am", "release", "v1.0.0", commit(origin, 1))
+    commit(origin, 2)
+    commit(origin, 3)
+    git(origin, "branch", "feature", git(origin, "commit-tree", "-m", "recent", "HEAD^{tree}"))
+    public = clone(origin, tmp_path / "clones/app")
+    git(public, "remote", "set-url", "origin", "https://code.example/owner/app")
+    company = make_private(Clone.at(public), tmp_path)
+    versions = dict.fromkeys((company.working, company.main, "v1.0.0", "origin/feature"), "v1.0.0")
+    for ref, version in (versions | {"origin/main": "v1.1.0"}).items():
+        assert company.read(ref, "go.mod").endswith(f"{PRIVATE_OWNER}/app-library {version}")
+        assert [name for name in company.names(ref) if "/" not in name] == ["go.mod", "go.sum", "license.go"]
+    assert company.recent_branches() == ["refs/remotes/origin/feature"]
+    assert git(company.create_copy(origin), "remote", "get-url", "origin") == "https://code.example/owner/app"
 
 
 @pytest.mark.slow
@@ -142,7 +199,7 @@ def clones_of_each_shape(directory: Path, publisher: Publisher, environ: dict[st
     subprocess.run([str(find_go(environ)), "mod", "vendor"], cwd=vendored, env=environ, check=True)
     for origin in origins:
         commit(origin, 1)
-    write_module(many, publisher, "upgrade")
+    write_module(many, publisher, "many", "v1.1.0")
     commit(many, 2)
     return [clone(origin, directory / "clones" / origin.name) for origin in origins]
 
@@ -151,31 +208,49 @@ def contents(directory: Path) -> dict[Path, bytes]:
     return {file: file.read_bytes() for file in directory.rglob("*") if file.is_file()}
 
 
+@pytest.fixture
+def shared_path() -> Iterator[Path]:
+    """A directory that the laptops' users can read."""
+    if reason := unavailable_reason():
+        pytest.skip(reason)
+    with tempfile.TemporaryDirectory() as name:
+        Path(name).chmod(0o755)
+        if not are_readable([Path(name), Path(sys.executable), ROOT]):
+            pytest.skip("other users cannot read TMPDIR, Python or the checkout")
+        yield Path(name)
+
+
 @pytest.mark.slow
 @pytest.mark.long
 @pytest.mark.waits
 @pytest.mark.go
 @pytest.mark.timeout(600)
-async def test_three_laptops_on_generated_repositories(tmp_path: Path) -> None:
-    if reason := unavailable_reason():
-        pytest.skip(reason)
+async def test_three_sides_on_generated_repositories(shared_path: Path) -> None:
     publisher = Publisher()
     async with publisher.upstream.running() as upstream:
         environ = os.environ | {"GOPROXY": upstream.url, "GOSUMDB": publisher.log.verifier_key}
-        environ["GOMODCACHE"] = str(tmp_path / "modules")
-        clones = await trio.to_thread.run_sync(clones_of_each_shape, tmp_path, publisher, environ)
-        before = contents(tmp_path / "clones")
-        command = python("-m", "simulations.bench.clones", f"--cache={tmp_path / 'cache'}", *map(str, clones))
+        environ["GOMODCACHE"] = str(shared_path / "modules")
+        clones = await trio.to_thread.run_sync(clones_of_each_shape, shared_path, publisher, environ)
+        before = contents(shared_path / "clones")
+        command = python(
+            "-m", "simulations.bench.clones", "--wait=60", f"--cache={shared_path / 'cache'}", *map(str, clones)
+        )
         output = (await trio.run_process(command, cwd=ROOT, env=environ, capture_stdout=True)).stdout.decode()
     failures = dict(re.findall(r"Commands that fail with (\w+): (.*?)\n\n", output, re.DOTALL))
     expected = {
         "workspace: build": set(),
         "workspace: other modules": {"go"},
         "many: other modules": {"go"},
-        "many: fetched main": {"go", "rival"},
+        "many: fetched main": {"go"},
+        "many: private upgrade": {"go"},
+        "many: go get": {"go", "rival"},
+        "vendored: newcomer": set(),
         "many: install": set(),
     }
     assert {name: {side for side in failures if name in failures[side]} for name in expected} == expected, output
+    assert "many: newcomer:" in failures["rival"]
+    assert "many: newcomer:" not in failures["p2pmods"], output
+    assert re.search("name a private module +0", output), output
+    assert re.findall(r"(.*): steps that fail online", output) == ["many: install example.org/absent@v1.0.0"]
     assert "vendored: vendor" in failures["go"]
-    assert "many: install example.org/absent@v1.0.0: steps that fail online" in output
-    assert contents(tmp_path / "clones") == before
+    assert contents(shared_path / "clones") == before
