@@ -46,7 +46,7 @@ _SAFE_ENVIRON: Final = {
 class TrackedModule(NamedTuple):
     """The IDs of a committed go.mod or go.work, and of its go.sum, or "" if it needs no modules from there.
 
-    For a go.work with a go.work.sum, `member_blobs` are the go.mod files below it.
+    Only a go.work has `member_blobs`. If it has a go.work.sum, they are the go.mod files below it.
     """
 
     directory: str
@@ -104,9 +104,10 @@ class CommitReader:
         """Return the modules and workspaces in `commit` outside `testdata`, including those for `-modfile`."""
         blobs = await self.tracked_files(commit, MODULE_FILES)
         mods = {path: blob for path, blob in blobs.items() if posixpath.basename(path) == "go.mod"}
-        workspaces = [path for path in blobs if posixpath.basename(path) == "go.work" and f"{path}.sum" in blobs]
+        workspaces = [path for path in blobs if posixpath.basename(path) == "go.work"]
+        with_sums = [path for path in workspaces if f"{path}.sum" in blobs]
         members: dict[str, tuple[str, ...]] = dict.fromkeys(workspaces, ())
-        members |= {path: _below(posixpath.dirname(path), mods) for path in workspaces[:MAX_WORKSPACES]}
+        members |= {path: _below(posixpath.dirname(path), mods) for path in with_sums[:MAX_WORKSPACES]}
         modules = []
         for path, blob in blobs.items():
             directory, name = posixpath.split(path)

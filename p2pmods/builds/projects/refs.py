@@ -97,10 +97,15 @@ def superseded_tags(chosen: Sequence[Ref]) -> list[Ref]:
     return [ref for ref in tags if ref not in newest.values()]
 
 
-def old_releases(chosen: Sequence[Ref], *, now: float) -> list[Ref]:
-    """Return the superseded tags that are old. Most of their dependencies differ, and few people build them."""
+def old_tags(chosen: Sequence[Ref], *, now: float) -> list[Ref]:
+    """Return the tags that are old. Most of their dependencies differ, and few people build them."""
     latest = min(max((ref.at for ref in chosen), default=0), now)
-    return [ref for ref in superseded_tags(chosen) if ref.at < latest - OLD_RELEASE_AGE]
+    return [ref for ref in chosen if ref.name.startswith(_TAG) and ref.at < latest - OLD_RELEASE_AGE]
+
+
+def tags_at(target: str, refs: Sequence[Ref]) -> list[Ref]:
+    """Return all tags of a target, of which `worth_keeping` chooses only one."""
+    return [ref for ref in refs if ref.target == target and ref.name.startswith(_TAG)]
 
 
 def _default_branches(refs: Sequence[Ref]) -> list[Ref]:

@@ -29,7 +29,7 @@ from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.errors import UserError
 from p2pmods.builds.projects.commits import CommitReader
 from p2pmods.builds.projects.committed_needs import MAX_REST, RestCollector, needs_in, pinned_toolchains
-from p2pmods.builds.projects.refs import next_to_merge, old_releases, superseded_tags, worth_keeping
+from p2pmods.builds.projects.refs import next_to_merge, old_tags, superseded_tags, tags_at, worth_keeping
 from p2pmods.builds.projects.registry import Committed
 from p2pmods.protocol.replication.needs import MAX_NEEDS
 
@@ -314,10 +314,17 @@ class Round:
         excluded = self._excluded(project, reader.repository.top)
         key = name, tuple(refs), excluded, checkout.toolchain_key
         if key not in self._rests:
-            old_refs = old_releases(refs, now=time.time())
-            tracked = await self._read_tracked(reader, [ref for ref in refs if ref not in old_refs])
-            recent = {module for commit in tracked for module in commit.modules}
-            tracked += await self._read_tracked(reader, old_refs)
+            by_ref = await self._read_tracked(reader, refs)
+            old, superseded = old_tags(refs, now=time.time()), superseded_tags(refs)
+            all_refs, _ = self._refs.get(reader.repository) or self._refs[name]
+            recent: set[TrackedModule] = set()
+            for ref, commit in by_ref.items():
+                if ref not in old:
+                    recent.update(commit.modules)
+                elif ref not in superseded:
+                    for tag in tags_at(ref.target, all_refs):
+                        recent.update(_released_by(tag, commit.modules))
+            tracked = [by_ref[ref] for ref in sorted(by_ref, key=lambda ref: ref in old and ref in superseded)]
             modules = await trio.to_thread.run_sync(self._choose_modules, name, tracked, excluded)
             self._rests[key] = await self._collect(reader, modules, recent, checkout), tracked
         outcome.results.append(self._rests[key])
@@ -332,13 +339,13 @@ class Round:
         places = () if project.is_local else self._projects.exclusions.places
         return frozenset(Path(place[len(prefix) :]) for place in places if f"{place}{os.sep}".startswith(prefix))
 
-    async def _read_tracked(self, reader: CommitReader, refs: Sequence[Ref]) -> list[_Tracked]:
-        tracked = []
+    async def _read_tracked(self, reader: CommitReader, refs: Sequence[Ref]) -> dict[Ref, _Tracked]:
+        tracked = {}
         for ref in refs:
             with suppress(UserError):  # A tag need not name a commit, and a partial clone may lack the trees.
                 found = self._cache.tracked.get(ref.target) or _Tracked(await reader.tracked_modules(ref.target))
                 self._cache.tracked[ref.target] = found
-                tracked.append(found)
+                tracked[ref] = found
         return tracked
 
     def _choose_modules(
@@ -374,6 +381,14 @@ class Round:
             # The order changes whenever the user builds another module, and decides what is cut off.
             self._cache.rests[unordered if len(needs) < MAX_REST else ordered] = rest
         return rest
+
+
+def _released_by(tag: Ref, modules: Sequence[TrackedModule]) -> Sequence[TrackedModule]:
+    """Return those `modules` of a commit that its tag needs. `api/v1.2.0` is no release of the ones outside `api`."""
+    directory = posixpath.dirname(tag.short_name)
+    if not directory or any(module.member_blobs is not None for module in modules):  # A workspace uses them all.
+        return modules
+    return [module for module in modules if f"{module.directory}/".startswith(f"{directory}/")] or modules
 
 
 async def _read_in_batches(collector: RestCollector, reader: CommitReader, modules: Sequence[TrackedModule]) -> None:

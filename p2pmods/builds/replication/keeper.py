@@ -21,6 +21,7 @@ from collections import defaultdict, deque
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -137,6 +138,7 @@ class Keeper:
         self._planned_state: object = None
         self._queue: deque[FileKey] = deque()
         self._in_flight: dict[FileKey, _Missing] = {}
+        self._download_ended = trio.lowlevel.ParkingLot()
         self._yielding: dict[FileKey, trio.CancelScope] = {}  # the optional files that still wait for their turn
         self._arrived: set[FileKey] = set()  # since the last time that nothing was in flight
         self._attempts: dict[FileKey, _Attempts] = {}
@@ -226,14 +228,28 @@ class Keeper:
             with trio.CancelScope() as scope:
                 if not item.is_required:
                     self._yielding[key] = scope
+                    await self._wait_for_base(key)
                 async with self._pacer.turn(unless=partial(self._needs_no_proxy, wishes, key)):
                     await self._fetch_in_turn(key, item, wishes)
         except StoreError:  # The disk check reports it.
             self._queue.clear()
         finally:
             del self._in_flight[key]
+            self._download_ended.unpark_all()
             self._yielding.pop(key, None)
         self._start_queued(tasks)
+
+    async def _wait_for_base(self, key: FileKey) -> None:
+        """Let a module's earlier zips arrive first, so that only the changes have to be downloaded for this one."""
+
+        def is_base_in_flight() -> bool:
+            earlier = takewhile(lambda other: other != key, self._in_flight)
+            return any(other.kind is FileKind.ZIP and other.module.path == key.module.path for other in earlier)
+
+        if key.kind is FileKind.ZIP and is_base_in_flight():
+            while is_base_in_flight():
+                await self._download_ended.park()
+            await self._fetcher.wait_committed({key.module.path})
 
     def _is_wanted(self, item: _Missing, wishes: object) -> bool:
         """Return whether a download may start. If `wishes` is out of date, other files may be more urgent."""

@@ -21,7 +21,9 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
+from p2pmods.base.concurrency.request_context import FetchPurpose, current_context
 from p2pmods.base.concurrency.supervision import error_boundary
+from p2pmods.base.concurrency.waiting_clients import has_waiting_client
 from p2pmods.base.errors import P2pmodsError, ZipRefused, describe_error
 from p2pmods.go.gomod.module import FileKey, escape_path
 from p2pmods.go.gomod.paths import split_path_version
@@ -235,7 +237,10 @@ class DeltaDownload:
         That includes the downloads of peers, which usually have the same uplink.
         """
         own, others = host.zip_downloads, self.deltas.peer_downloads()
-        return host.link.rate(own / (own + others)), host.link.round_trip / (parallel + others)
+        rate = host.link.rate(own / (own + others))
+        if current_context().purpose is FetchPurpose.BACKGROUND and not has_waiting_client():
+            rate = min(rate, self.deltas.limits.max_background_rate)
+        return rate, host.link.round_trip / (parallel + others)
 
     def _guess_tail_size(self, base: Directory) -> int:
         """Return enough bytes for a directory with a few more files. Every name in it starts with the version."""

@@ -63,6 +63,8 @@ class DeltaLimits:
     hash_timeout: tuple[float, float] = (0.25, 3.0)
     expected_reuse: float = 0.6  # The share of a zip that is assumed to be unchanged before its directory is known.
     request_cost: float = 0.003  # The time that a request costs besides its round trip: processing and headers.
+    # Bytes per second. If nobody waits, bytes matter more than time, so the link is assumed to be at most this fast.
+    max_background_rate: float = 5e6
     copy_rate: float = 400e6  # Bytes per second at which a zip is assembled.
     inflate_rate: float = 250e6  # The stricter inflater takes a second longer if a zip expands by this many bytes.
 

@@ -69,6 +69,30 @@ async def test_old_releases_stay_protected_but_are_not_downloaded(world, plans, 
             assert f"{modules[0]}.zip" in {need.name for need in node.node.commands.projects.last_copies.needed()}
 
 
+@pytest.mark.parametrize(
+    ("tag", "age", "others", "covers_root"),
+    [
+        ("api/v1.0.0", 400, {}, False),
+        ("api/v1.0.0", 10, {}, True),
+        ("release/v1.0.0", 400, {}, True),
+        ("api/v1.0.0", 400, {"go.work": "go 1.21\nuse .\nuse ./api\n"}, True),
+    ],
+)
+async def test_old_tag_of_a_nested_module_covers_only_that_module(world, plans, tag, age, others, covers_root):
+    shop, _ = with_releases(world)
+    at_root = world.publish(ModuleVersion(WIDGET.path, "v0.1.0"))
+    write_files(shop, project_files(world, at_root) | others)
+    write_files(shop / "api", project_files(world, world.publish(GADGET)))
+    git(shop, "add", ".")
+    git(shop, "commit", "-qm", "api")
+    git(shop, "tag", "-m", "release", tag, GIT_COMMITTER_DATE=f"{int(time.time()) - age * 86400} +0000")
+    git(shop, "reset", "-q", "--hard", "HEAD~")
+    async with world.node(replicate="own", environ=WITH_GIT) as node:
+        await use(node, shop, "add")
+        wanted = await settle(node, plans)
+    assert (GADGET in wanted, at_root in wanted) == (True, covers_root)
+
+
 @pytest.mark.parametrize("ending", ["command", "time"])
 async def test_checked_out_tag_is_downloaded_once_it_is_more_than_a_glance(world, plans, monkeypatch, ending):
     shop, modules = with_releases(world, 400, 300, 10)

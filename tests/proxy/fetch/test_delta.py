@@ -13,17 +13,22 @@ import pytest
 import trio
 import trustme
 
+from p2pmods.base.concurrency.request_context import FetchPurpose
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.proxy.fetch.limits import DeltaLimits
 from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.sources.upstream.limits import UpstreamLimits
+from p2pmods.sources.upstream.proxy import link
 from p2pmods.testing.modzips import ArchiveDefects, CraftedEntry, craft_zip, make_module_zip
 from p2pmods.testing.upstream import FIRST_BYTE, FakeUpstream
 from p2pmods.testing.upstream_exchange import send
 from simulations import upstream_faults as faults
+from tests.builds.projects.samples import make_quick, write_files
+from tests.builds.replication.replicas import has
 from tests.go.gomod.deflate_streams import deflate_incomplete_codes
 from tests.polling import TIMEOUT, wait_until
+from tests.sessions import go_sum
 from tests.store.trust.lenient_inflater import accept_incomplete_codes
 from tests.world import WIDGET, open_cluster, wait_until_connected, zip_h1
 
@@ -365,6 +370,29 @@ async def test_a_missing_or_refused_zip_fails_as_without_a_base(upgrade: Upgrade
 async def test_no_range_is_requested_if_the_link_is_faster_than_copying(upgrade: Upgrade) -> None:
     await upgrade.run()
     assert len(upgrade.requests) == upgrade.plain_downloads == 1
+
+
+@pytest.mark.parametrize(("purpose", "plain"), [(FetchPurpose.COMMAND, 1), (FetchPurpose.BACKGROUND, 0)])
+async def test_only_background_work_saves_bytes_on_a_fast_link(upgrade, monkeypatch, purpose, plain) -> None:
+    monkeypatch.setattr(link, "DEFAULT_RATE", 1e9)
+    monkeypatch.setattr(link.LinkEstimate, "round_trip", 0.001)
+    upgrade.publish()
+    async with upgrade.world.node(**upgrade.settings) as node:
+        await node.node.fetcher.get(FetchRequest(FileKey(NEW, FileKind.ZIP), purpose=purpose))
+    assert upgrade.plain_downloads == plain
+
+
+async def test_two_prefetched_versions_cost_one_whole_zip(world: World) -> None:
+    make_quick(world)
+    old, new = Upgrade(world, WIDGET), Upgrade(world)
+    old.publish(usual_zip(WIDGET, is_new=False))
+    new.publish()
+    files = {"go.mod": "module example.com/main\ngo 1.21\n", "go.sum": go_sum(world, WIDGET) + go_sum(world, NEW)}
+    shop = write_files(world.directory / "shop", files)
+    async with world.node(replicate="own") as node:
+        await node.control("POST", "projects", {"action": "use", "project": str(shop)})
+        await wait_until(lambda: has(node, WIDGET) and has(node, NEW))
+    assert old.plain_downloads + new.plain_downloads == 1
 
 
 async def test_a_malware_notice_withdraws_the_version(upgrade: Upgrade) -> None:
