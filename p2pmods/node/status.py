@@ -12,6 +12,7 @@ from p2pmods.mesh.report import peer_summary
 from p2pmods.node.control.get_and_check import is_now_cached
 from p2pmods.node.control.health import attention, find_problems, open_to, settings_report
 from p2pmods.node.control.verdict import go_status, verdict
+from p2pmods.node.control.withheld_notices import status_notices
 from p2pmods.node.health import has_responded, health_report
 from p2pmods.proxy.maintenance.disk_limit import limit_in_bytes
 
@@ -99,5 +100,6 @@ class StatusReporter:
             report["docker"] = self.api.server.docker.report()
         report["open_to"] = open_to(replace(config, listen=replace(config.listen, port=self.context.port)), report)
         report["go"] = go_status(config.data, self.go_sessions.saved_settings, report)
+        report["notices"] = status_notices(report, self.go_sessions.saved_settings)
         report["verdict"] = verdict(report, attention(find_problems(report)))
         return report

@@ -29,6 +29,16 @@ class GapReport(TypedDict):
     text: str  # all of the above, for people
 
 
+class WithheldReport(TypedDict):
+    """Why background work withholds paths of the project in `directory`."""
+
+    directory: str
+    paths: int  # those with this reason
+    example: str
+    reason: str  # a `Reason`, "goproxy" if the node cannot follow the project's list, or "unknown" if it is stopped
+    patterns: list[str]  # what GOPRIVATE lacks, if only a pattern ends the reason
+
+
 class ProjectReport(ProjectPlace):
     """Whether a project can build offline. Older nodes omit the optional keys."""
 
@@ -41,6 +51,7 @@ class ProjectReport(ProjectPlace):
     refusal: NotRequired[str]  # what happened to the first of those versions, or empty
     direct: NotRequired[int]  # how many of the missing files `go` does not request from the node
     withheld: NotRequired[int]  # module paths that background work does not send, because they may be private
+    withholding: NotRequired[WithheldReport | None]  # the first reason for that
     problem: NotRequired[str]  # why the project's needs are not fully known, or empty
     added: NotRequired[bool]
     local: NotRequired[bool]
@@ -63,6 +74,7 @@ class RepositoryReport(TypedDict):
     state: str  # the first key of `paths`
     worst: str  # the directory of a project in that state
     gaps: NotRequired[list[GapReport]]  # those of that project
+    withholding: NotRequired[WithheldReport | None]  # that of one project
     paths: dict[str, list[str]]  # the `path` of each project by its state, the worst first
     get: list[str]  # the first directories to pass to `p2pmods get`
     at: float

@@ -276,6 +276,7 @@ class StatusReport(TypedDict):
     open_to: NotRequired[list[str]]  # describes the clients other than peers and this machine's own commands
     go: NotRequired[GoReport]  # as the node sees it; `status --json` also considers the variables of its own shell
     verdict: NotRequired[VerdictReport]  # likewise
+    notices: NotRequired[list[AttentionItem]]  # likewise; they do not affect the verdict
     starts_on_demand: NotRequired[bool]  # only in `status --json`: stopped, but the next request starts the node
 
     # Only a running node reports these.

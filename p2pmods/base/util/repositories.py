@@ -63,6 +63,9 @@ def repository_rows(projects: Sequence[ProjectReport], resting: Sequence[Resting
             by_state[_state(reports.get(member["directory"]))].append(member)
         state = next(state for state in STATES if by_state[state])
         active = [reports[member["directory"]] for state in ACTIVE for member in by_state[state]]
+        withheld = [item for project in active if (item := project.get("withholding"))]
+        withholding = max(withheld, key=lambda item: (bool(item["patterns"]), item["paths"]), default=None)
+        may_leak = any(project.get("withheld") for project in active)  # `get` would send the withheld paths.
         rows.append(
             {
                 "directory": directory,
@@ -71,7 +74,8 @@ def repository_rows(projects: Sequence[ProjectReport], resting: Sequence[Resting
                 "worst": by_state[state][0]["directory"],
                 "gaps": active[0].get("gaps", []) if active else [],
                 "paths": {state: list(map(_path, some)) for state, some in by_state.items() if some},
-                "get": _get_targets(active),
+                "withholding": withholding,
+                "get": [] if may_leak else _get_targets(active),
                 "at": max(member["at"] for member in members),
                 "added": any(member.get("added") for member in members),
                 "local": all(member.get("local") for member in members),

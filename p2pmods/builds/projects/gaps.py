@@ -35,7 +35,7 @@ _TEXTS: Final = {
     Progress.SUSPENDED: "downloads are suspended",
     Progress.FAILED: "unavailable so far; the node will try again",
     Progress.FETCHING: "downloading in the background",
-    Progress.PENDING: "the node is planning its downloads",
+    Progress.PENDING: "not started yet",
 }
 
 

@@ -13,6 +13,9 @@ from p2pmods.base.util.repositories import ACTIVE, describe, repository_rows
 from p2pmods.builds.projects.gaps import Progress, gap_reports
 from p2pmods.builds.projects.known_project import UNREAD
 from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
+from p2pmods.builds.projects.withheld_reasons import Reason
+from p2pmods.config.values.private_lists import narrow
+from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.protocol.replication.needs import Need
 
 if TYPE_CHECKING:
@@ -31,6 +34,7 @@ if TYPE_CHECKING:
         TeamUseReport,
         VanishedReport,
         VanishedVersion,
+        WithheldReport,
     )
     from p2pmods.builds.projects.direct_files import GoRoutes
     from p2pmods.builds.projects.follower import Follower
@@ -48,6 +52,9 @@ MAX_MISSING_NAMES: Final = 5  # missing files that a report names for one projec
 MAX_VANISHED: Final = 100  # versions that `status` lists
 CHECK_TIMEOUT: Final = 0.5  # seconds to read the changed projects, after which the others count as unknown
 RESTING_TIMEOUT: Final = 0.5  # seconds to find out whether the directory of a resting project still exists
+MAX_PATTERNS: Final = 20  # suggested for GOPRIVATE at a time
+_UNKNOWN: Final = "unknown"  # see `WithheldReport.reason`
+_UNFOLLOWABLE: Final = "goproxy"
 
 
 class TeamProjects(Protocol):
@@ -76,6 +83,7 @@ class ProjectReports:
     replication: Callable[[], ReplicationReport | None]
     is_withheld: Callable[[str], bool] = field(kw_only=True)  # whether background work leaves a path alone
     is_unfollowable: Callable[[Iterable[PrivateLists]], bool] = field(kw_only=True)  # see `Privacy`
+    withheld_reason: Callable[[str], str] = field(default=lambda _path: _UNKNOWN, kw_only=True)
     # See `Keeper.progress`. It is None if nothing downloads in the background.
     progress: Callable[[Iterable[Need]], dict[Need, Progress]] | None = field(default=None, kw_only=True)
     _visitor: DirectoryVisitor = field(default_factory=lambda: DirectoryVisitor(RESTING_TIMEOUT), init=False)
@@ -181,7 +189,7 @@ class ProjectReports:
         marks = {need: mark for need, key in others.items() if (mark := self.local_files.refusal(key))}
         absent = self._find_absent(others) | marks.keys()
         missing_direct = self._find_missing_direct(projects, proxies)
-        withheld = self._count_withheld(projects)
+        withheld = self._find_withheld(projects)
         progress = self._progress_of(absent)
         reports: list[ProjectReport] = []
         for project in projects:
@@ -203,7 +211,8 @@ class ProjectReports:
                     "refused": len(refused),
                     "refusal": refused[0].summary if refused else "",
                     "direct": len(direct),
-                    "withheld": withheld[project.directory],
+                    "withheld": len(withheld[project.directory]),
+                    "withholding": _withholding(project, withheld[project.directory]),
                     "problem": project.problem,
                     "added": project.is_added,
                     "local": project.is_local,
@@ -218,20 +227,22 @@ class ProjectReports:
             return dict.fromkeys(absent, Progress.OFF)
         return self.progress(absent)
 
-    def _count_withheld(self, projects: Sequence[KnownProject]) -> dict[str, int]:
-        """Return the number of withheld paths by project. Old releases would not be downloaded in any case."""
+    def _find_withheld(self, projects: Sequence[KnownProject]) -> dict[str, dict[str, str]]:
+        """Return each project's withheld paths with their reasons. Old releases are not downloaded in any case."""
         is_withheld = cache(self.is_withheld)
         lists = {id(needs): needs for project in projects for needs in project.lists.values()}
         paths = {key: {need.path for need in needs if is_withheld(need.path)} for key, needs in lists.items()}
-        counts = {}
+        found = {}
         for project in projects:
             on_branches = paths[id(project.rest)] - paths[id(project.committed.old)]
             withheld = on_branches.union(paths[id(project.listed)], paths[id(project.fetched)])
+            reasons = {path: self.withheld_reason(path) for path in withheld}
             if self.is_unfollowable(project.settings.private):
                 needs = {*project.build, *project.fetched}
-                withheld.update(need.path for need in needs.difference(self.inventory.find(needs)))
-            counts[project.directory] = len(withheld)
-        return counts
+                for need in needs.difference(self.inventory.find(needs)):
+                    reasons.setdefault(need.path, _UNFOLLOWABLE)
+            found[project.directory] = reasons
+        return found
 
     def _find_absent(self, keys: Mapping[Need, FileKey]) -> set[Need]:
         """Return the needs that have no copy with their hash, not even in Go's module cache."""
@@ -267,6 +278,25 @@ class ProjectReports:
                 for project in users:
                     found[project.directory] |= lacking.intersection(project.build)
         return found
+
+
+def _withholding(project: KnownProject, reasons: Mapping[str, str]) -> WithheldReport | None:
+    """Describe those withheld paths of a project that have the first of their `reasons`."""
+    if not reasons:
+        return None
+    reason = min(reasons.values(), key=[*Reason, _UNKNOWN, _UNFOLLOWABLE].index)
+    paths = sorted(path for path in reasons if reasons[path] == reason)
+    patterns = set[str]()
+    if isinstance(reason, Reason) and reason.is_firm:
+        scripted = [narrow(Patterns(text)) for text in sorted(project.hints.scripted)]
+        patterns = {next((str(item) for item in scripted if item.matches(path)), path) for path in paths}
+    return {
+        "directory": project.directory,
+        "paths": len(paths),
+        "example": paths[0],
+        "reason": reason,
+        "patterns": sorted(patterns)[:MAX_PATTERNS],
+    }
 
 
 def _counts(items: Sequence[ProjectReport | RepositoryReport], ready: int, resting: int) -> ProjectCounts:

@@ -10,8 +10,10 @@ from p2pmods.base.suggested_commands import command_line, suggest
 from p2pmods.base.util.repositories import MAX_TARGETS, ROOT, describe, paths_text, repository_rows, with_paths
 from p2pmods.cli.installer.service.activation import start_hint
 from p2pmods.cli.terminal.output import ago, hint_lines, plural, table
+from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.node.control.health import damaged_project_list
 from p2pmods.node.control.outage import project_names
+from p2pmods.node.control.withheld_notices import withheld_notices
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -23,6 +25,7 @@ if TYPE_CHECKING:
         ReplicationReport,
         RepositoryReport,
     )
+    from p2pmods.base.reports.status import AttentionItem
 
 _STATE_TEXTS: Final = {"refused": "refused versions", "missing": "files missing", "deleted": "go.mod not found"}
 
@@ -65,15 +68,15 @@ def project_lines(report: ProjectsReport, *, is_running: bool, last_hint: str = 
     readable = [item for item in projects if item.get("exists") and not item.get("problem")]
     if any(item.get("direct", 0) > item.get("refused", 0) for item in readable):
         notes.append(not_restored_note())
-    withheld = describe(item for item in readable if item.get("withheld"))
-    notes += [
-        f"{printable(text, 1000)}: modules that may be private are not downloaded or verified." for text in withheld
-    ]
+    # An older node gives no reason.
+    unexplained = describe(item for item in readable if item.get("withheld") and "withholding" not in item)
+    notes += [f"{printable(text, 1000)}: modules that may be private are not prefetched." for text in unexplained]
+    notes += notice_lines(withheld_notices(repositories, GoSettings(os.environ)))
     lines = table([("DIRECTORY", "OFFLINE BUILD", "COPIES", "LAST USED"), *rows])
     return [
         *lines,
         *(["", *notes] if notes else []),
-        *hint_lines(_withheld_advice() * bool(withheld), _get_advice(repositories), last_hint),
+        *hint_lines(_get_advice(repositories), last_hint),
     ]
 
 
@@ -107,8 +110,9 @@ def _get_advice(repositories: list[RepositoryReport]) -> str:
     return f"to download the missing files now, run `{suggest(command_line('get', *targets))}`"
 
 
-def _withheld_advice() -> str:
-    return f"run `{suggest('get .')}` there with the project's real GOPRIVATE and GOPROXY, which its Makefile may set"
+def notice_lines(notices: list[AttentionItem]) -> list[str]:
+    """Return a line for each notice, followed by its hint."""
+    return [line for item in notices for line in (f"note: {item['text']}", *hint_lines(item["hint"]))]
 
 
 def not_restored_note() -> str:

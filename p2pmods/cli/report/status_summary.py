@@ -16,7 +16,7 @@ from p2pmods.cli.report.mesh import (
     teammates_text,
     uploads_text,
 )
-from p2pmods.cli.report.projects import gap_texts, projects_text
+from p2pmods.cli.report.projects import gap_texts, notice_lines, projects_text
 from p2pmods.cli.report.vanished import vanished_lines
 from p2pmods.cli.terminal.module_counts import join_with_and
 from p2pmods.cli.terminal.output import (
@@ -79,6 +79,7 @@ def summary_lines(report: StatusReport, next_step: str) -> list[str]:
     if (more := len(verdict["attention"]) - MAX_PROBLEMS) > 0:
         problems.append(f"Run `{suggest('status --verbose')}` to see {plural(more, 'more problem')}.")
     problems += docker_hints(report)
+    problems += notice_lines(report.get("notices", [])[:1])  # The row on the projects counts the others.
     footer = ["", *problems] if problems else []
     return [*verdict_lines(report, next_step), "", *table(rows), *vanished_section(report, MAX_VANISHED), *footer]
 

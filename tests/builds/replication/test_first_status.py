@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import shlex
+
 import pytest
 import trio
 
 from p2pmods.cli.client.stopped_node import StoppedNode
+from p2pmods.cli.report.projects import project_lines
 from p2pmods.cli.report.status_summary import summary_lines
+from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.node.control.health import find_problems
+from p2pmods.node.control.withheld_notices import withheld_notices
 from simulations import upstream_faults
 from tests.builds.projects.samples import add_project, wait_summary, write_files
 from tests.builds.replication.replicas import has
@@ -94,3 +99,67 @@ async def test_ready_project_lacks_nothing(world, cluster):
     node = await cluster.start("ann", replicate="own", mesh=False)
     await add_project(world, node, world.publish())
     assert gaps_of(await wait_summary(node, lambda summary: summary["ready"])) == []
+
+
+async def wait_notice(node, reason):
+    def has_reason(summary):
+        return (summary["repositories"][0]["withholding"] or {}).get("reason") == reason
+
+    await wait_summary(node, has_reason)
+    status = await node.status()
+    assert status["verdict"]["attention"] == []
+    [notice] = status["notices"]
+    assert notice["hint"] in "\n".join(summary_lines(status, ""))
+    return notice["text"], shlex.split(notice["hint"].split("`")[1])
+
+
+async def test_notice_on_a_path_of_the_owner_has_the_only_command_and_a_confirmation_ends_it(world, cluster):
+    module = world.publish(ModuleVersion("example.com/lib", "v1.0.0"))
+    node = await cluster.start("ann", replicate="own", mesh=False)
+    shop = await add_project(world, node, module, action="use")
+    text, command = await wait_notice(node, "owner")
+    assert module.path in text
+    assert command == ["p2pmods", "projects", "add", str(shop)]
+    report = await node.control("GET", "projects")
+    assert gaps_of(report) == [("withheld", 1, str(module))]
+    [hint] = [line for line in project_lines(report, is_running=True) if line.startswith("hint:")]
+    assert "GOPRIVATE" in hint
+    await add_project(world, node, module)
+    await wait_summary(node, lambda summary: summary["ready"])
+    assert (await node.status())["notices"] == []
+
+
+@pytest.mark.parametrize("others", ["", "GONOPROXY=old.example\nGONOSUMDB=old.example\n"])
+@pytest.mark.parametrize("reason", ["script", "cloned"])
+async def test_suggested_patterns_keep_the_old_ones_and_end_the_notice(world, cluster, reason, others):
+    file = write_files(world.directory, {"go.env": f"GOPRIVATE=old.example\n{others}"}) / "go.env"
+    environ = {"GOENV": str(file)}
+    node = await start_warm(world, cluster, CLONE if reason == "cloned" else {}, private=None, environ=environ)
+    if reason == "script":
+        write_files(world.directory / "shop", {"Makefile": "export GOPRIVATE=corp.example\n"})
+    upgrade = world.publish(ModuleVersion(SECRET.path, "v1.1.0"))
+    await add_project(world, node, upgrade, action="use")
+    text, command = await wait_notice(node, reason)
+    assert SECRET.path in text
+    assert command[:3] == ["go", "env", "-w"]
+    with file.open("a") as saved:
+        saved.write("\n".join(command[3:]))
+    await wait_summary(node, lambda summary: gaps_of(summary) == [("private", 1, str(upgrade))])
+    assert (await node.status())["notices"] == []
+    settings = GoSettings(environ).downloads()
+    for patterns in settings.private, settings.no_proxy, settings.no_sumdb:
+        assert all(map(patterns.matches, [SECRET.path, "old.example/lib"]))
+    assert world.request_count(SECRET.path) == 0
+
+
+@pytest.mark.parametrize(
+    ("exported", "advice"),
+    [("old.example", "`export GOPRIVATE="), ("old.example," * 100, f"add to GOPRIVATE: {SECRET.path}")],
+    ids=["exported", "too long"],
+)
+def test_go_env_is_not_suggested_where_it_would_not_work(exported, advice):
+    item = {"directory": "/shop", "paths": 1, "example": SECRET.path, "reason": "cloned", "patterns": [SECRET.path]}
+    settings = GoSettings({"GOENV": "off", "GOPRIVATE": exported})
+    [notice] = withheld_notices([{"directory": "/shop", "withholding": item}], settings)
+    assert advice in notice["hint"]
+    assert "go env" not in notice["hint"]

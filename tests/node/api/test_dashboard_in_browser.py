@@ -26,7 +26,7 @@ from p2pmods.mesh.team.report import TeamView
 from p2pmods.node.control.mesh_commands import MeshCommands
 from p2pmods.store.trust.evidence import Source, SourceKind
 from tests import go_commands
-from tests.builds.projects.samples import session_request, write_files
+from tests.builds.projects.samples import QUICK, add_project, session_request, wait_summary, write_files
 from tests.mesh.private_swarms import OFFICE
 from tests.privacy import FixedPrivacy
 from tests.world import WIDGET, open_cluster, wait_offered, wait_until_connected
@@ -524,4 +524,18 @@ async def test_rules_and_a_cooldown_that_work_are_not_shown_as_problems(world: W
         await open_page(page, node)
         await in_thread(page.wait_text, f"{WIDGET} is denied", "#projects")
         assert "missing" not in page.text("#projects")
+        assert page.problems() == []
+
+
+@pytest.mark.limits(projects=QUICK)
+async def test_dashboard_explains_a_withheld_module(world: World, page: Page) -> None:
+    module = world.publish(ModuleVersion("example.com/lib", "v1.0.0"))
+    async with world.node(replicate="own") as node:
+        await add_project(world, node, module, action="use")
+        await wait_summary(node, lambda summary: summary["withheld"])
+        await open_page(page, node)
+        await in_thread(page.wait_text, "same owner", "#withheld")
+        assert "projects add" in page.text("#withheld")
+        assert f"lacks {module} (not downloading" in page.text("#projects")
+        assert "p2pmods get" not in page.text("#projects")
         assert page.problems() == []

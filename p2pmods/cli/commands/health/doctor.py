@@ -82,6 +82,7 @@ _LABELS: Final = {
     "port": "Proxy port",
     **{name: name for name in ("GOPROXY", "GOFLAGS", *GO_NAMES)},
     "private": "Private modules",
+    "withheld": "Withheld modules",
     "git": "Git host",
     "programs": "Open programs",
     "commands": "Go commands",
@@ -229,6 +230,7 @@ def _probes(
         yield from check_git_hosts(config, report)
         if (problem := fallback_problem(config, read_setup_record(config.data))) is not None:
             yield notice("fallback", problem)
+    yield from (Finding("withheld", item["text"], Severity.NOTICE, item["hint"]) for item in report["notices"])
     yield from check_docker_firewall(config, config.listen.port if node is None else urlsplit(node.api).port)
     yield check_certificates(os.environ)
     if not report["trouble"]:

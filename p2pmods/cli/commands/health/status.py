@@ -28,6 +28,7 @@ from p2pmods.cli.installer.service.activation import held_address, start_hint
 from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import mesh_advice, mesh_rows, source_name, swarm_text, swarms_of
+from p2pmods.cli.report.projects import notice_lines
 from p2pmods.cli.report.rule_reach import local_rule_hints
 from p2pmods.cli.report.session_summary import missing_text, sources_text
 from p2pmods.cli.report.status_summary import (
@@ -81,6 +82,7 @@ from p2pmods.node.control.health import (
 )
 from p2pmods.node.control.team_health import saved_policy_problems
 from p2pmods.node.control.verdict import PUBLIC, go_status, is_server, is_untouched, teams, verdict
+from p2pmods.node.control.withheld_notices import status_notices
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -194,7 +196,9 @@ def with_verdict(report: StatusReport, data: Path) -> StatusReport:
             if is_stopped:
                 report["swarms"] = _saved_swarms(config)
                 report["open_to"] = open_to(config, report)
-    report["go"] = go_status(data, GoSettings(os.environ), report)
+    settings = GoSettings(os.environ)
+    report["go"] = go_status(data, settings, report)
+    report["notices"] = status_notices(report, settings)
     report["starts_on_demand"] = is_stopped and held_address(data) is not None
     report["verdict"] = verdict(report, attention(problems_of(report, data)))
     return report
@@ -255,6 +259,7 @@ def format_status(report: StatusReport, data: Path, advice: str = "") -> list[st
     footer = problem_lines(attention(found for found in problems_of(report, data) if found.name != "downloads"))
     footer += [line for line in hint_lines(*(mesh_advice(report) if report["api"] else [])) if line not in footer]
     footer += docker_hints(report)
+    footer += notice_lines(report.get("notices", []))
     return [
         *verdict_lines(report, advice),
         *sections(groups),

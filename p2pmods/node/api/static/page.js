@@ -144,13 +144,14 @@ function drawState() {
   document.title = `${status.alarms.length ? "(!) " : ""}${$("name").textContent} · p2pmods`;
 }
 
+const hintedItems = (items) =>
+  items.map((item) => el("li", withCode(item.text), item.hint ? el("small", withCode(`hint: ${item.hint}`)) : null));
+
 /** Show the verdict with which `p2pmods status` begins. */
 function drawVerdict({ ok, text, attention, outage = [] }) {
   fill("outage", outage, (lines) => lines.map((line) => el("li", line)));
   fill("verdict", [ok, text], () => el(ok ? "span" : "span.problem", withCode(text)));
-  fill("attention", attention.slice(0, MAX_ROWS), (items) =>
-    items.map((item) => el("li", withCode(item.text), item.hint ? el("small", withCode(`hint: ${item.hint}`)) : null)),
-  );
+  fill("attention", attention.slice(0, MAX_ROWS), hintedItems);
 }
 
 /** Return the node's verdict, with the advice that `p2pmods status` gives on a machine that is not set up. */
@@ -503,11 +504,12 @@ function drawSummary() {
     bytes && `${size(bytes)} of downloads${details}`,
     builds?.today.packages && `compiling ${count(builds.today.packages, "package")}`,
   );
+  const verified = `all public modules verified${status.projects?.withheld ? ", except any that are withheld" : ""}`;
   if (sumdb.state === "off") rows.push(["Checksums", "disabled"]);
   else if (sumdb.state === "frozen")
     rows.push(["Checksums", `${sumdb.name} is frozen because it signed conflicting trees`]);
   else if (unproven != null)
-    rows.push(["Checksums", unproven ? `${count(unproven, "file")} not verified yet` : "all public modules verified"]);
+    rows.push(["Checksums", unproven ? `${count(unproven, "file")} not verified yet` : verified]);
   fill("summary", rows, () => rows.flatMap(([name, text]) => [el("dt", name), el("dd", text)]));
 }
 
@@ -709,6 +711,7 @@ async function refresh() {
     statusInputs = inputs;
     status = await get("status");
     drawProjects(await get("projects"), hint);
+    fill("withheld", status.notices.slice(0, MAX_ROWS), hintedItems);
     drawVanished(status.projects?.vanished, hint);
     teamReports = (await get("teams")).teams;
     const interval = rates.size ? ACTIVE_STATUS_INTERVAL : IDLE_STATUS_INTERVAL;
