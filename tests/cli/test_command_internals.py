@@ -178,7 +178,8 @@ def test_selected_modules_come_from_go_mod_or_before_go_1_17_from_go_sum(
     assert (project.directory, list(map(str, project.selected))) == (str(tmp_path), selected or everything)
     (tmp_path / "vendor").mkdir()
     (tmp_path / "vendor" / "modules.txt").touch()
-    assert (project.directory is None) == bool(go), "Without a `go` line, `go` ignores the directory."
+    assert project.directory == str(tmp_path)
+    assert project.files.is_vendored == bool(go), "Without a `go` line, `go` ignores the directory."
 
 
 def test_unreadable_go_sum_is_a_user_error(tmp_path: Path) -> None:

@@ -165,7 +165,7 @@ def open_session(
             "project": project and project.directory,
             "toolchain": GoSettings(os.environ).get("GOTOOLCHAIN") if project else "",
             "mode": mode and mode.to_json(),
-            "selected": list(map(str, project.selected)) if project else [],
+            "selected": list(map(str, project.selected)) if project and not project.files.is_vendored else [],
         },
     )
     is_confirmed: bool = response.get("offline", False)

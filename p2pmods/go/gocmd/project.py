@@ -124,8 +124,8 @@ class Project:
 
     @property
     def directory(self) -> str | None:
-        """The directory under which a node records the project, or None if it is vendored or has no go.mod."""
-        return str(self.files.directory) if self.mods and not self.files.is_vendored else None
+        """The directory under which a node records the project, or None if it has no go.mod."""
+        return str(self.files.directory) if self.mods else None
 
 
 def in_workspace(work: ModFile, mods: Sequence[ModFile]) -> list[ModFile]:
