@@ -20,13 +20,15 @@ from p2pmods.node.own_route import own_route
 from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults
 from simulations.virtual.git_repos import git
-from tests.builds.projects.samples import add_project, project_files, wait_summary, write_files
+from tests.builds.projects.samples import add_project, make_quick, project_files, wait_summary, write_files
+from tests.builds.replication.replicas import wait_kept
 from tests.cli.runner import p2pmods_in_process
 from tests.go_commands import go
 from tests.polling import wait_until
 from tests.scripts import require_git
 from tests.seeds import seeds
 from tests.sessions import fetch_as_get, go_sum
+from tests.store.module_caches import fill_module_cache
 from tests.world import WIDGET, open_cluster, wait_offered
 
 pytestmark = pytest.mark.slow
@@ -109,6 +111,23 @@ async def test_a_project_keeps_its_list_after_a_restart(world):
             await wait_summary(node, lambda summary: summary["ready"] == 1)
             await node.control("POST", "prove", {"modules": [str(PAYROLL)]})
         assert (has_heard(company, PAYROLL), has_heard(world.upstream, PAYROLL)) == (True, False)
+
+
+@pytest.mark.parametrize("is_reachable", [True, False])
+async def test_a_warm_module_is_verified_only_if_the_projects_proxy_lacks_it(world, is_reachable):
+    make_quick(world)
+    modules = world.publish(PAYROLL), world.publish()
+    for module in modules:
+        cache = fill_module_cache(world, world.directory / "cache", module)
+    async with proxies(1) as [company], world.node(replicate="own", module_cache=str(cache)) as node:
+        move(world, PAYROLL, [company])
+        if not is_reachable:
+            company.fault("/", upstream_faults.status(400))
+        await add_project(world, node, *modules, action="use", goproxy=f"{company.url},{node.node.url}")
+        for module in modules:
+            await wait_kept(node, module)
+        await node.wait_proven()
+    assert [has_heard(world.upstream, module) for module in modules] == [False, is_reachable]
 
 
 @pytest.mark.go

@@ -427,6 +427,9 @@ class Keeper:
         count = self._attempts.get(key, _Attempts()).count + 1
         try:
             with request.applied():
+                if self._has_unknown_origin(request):
+                    request = await self._fetcher.past_earlier_entries(request)
+            with request.applied():
                 size = await self._fetch(request, may_copy=not (is_unlisted or is_withheld))
             self._arrived.add(key)
             if demand in self._allowance:
@@ -443,6 +446,13 @@ class Keeper:
             is_urgent = is_temporary or item.is_required  # A mirror often has only what builds have read.
             delay = self._backoff(longest).delay(count) if is_urgent else longest
             self._attempts[key] = _Attempts(count, trio.current_time() + delay, is_temporary, is_unlisted)
+
+    def _has_unknown_origin(self, request: FetchRequest) -> bool:
+        """Return whether the file is already on this machine, and may have come from the project's own proxy."""
+        if request.cached_only or not request.privacy.proxies:
+            return False
+        key = request.key
+        return self._privacy.is_newly_unchecked(key.module.path) and self._fetcher.local_files.is_held(key)
 
     async def _fetch(self, request: FetchRequest, *, may_copy: bool) -> int:
         """Fetch a file, and return its size.

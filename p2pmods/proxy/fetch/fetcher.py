@@ -69,6 +69,7 @@ from p2pmods.proxy.ingest.private_module_verifier import USE_GO_SUM
 from p2pmods.sources.upstream.errors import Abandoned, PolicyRefusal, Unreachable, Unresponsive
 from p2pmods.sources.upstream.goproxy_list import fails_go_too
 from p2pmods.sources.upstream.prefix_search import is_redundant_probe
+from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
@@ -376,8 +377,26 @@ class Fetcher:
             has_only_pipes = all(step.fall_through_any for step in earlier)
             if not (isinstance(outcome, NotFound) or (has_only_pipes and fails_go_too(outcome))):
                 return None
-        later = request.privacy.proxies[len(earlier) :]
-        return await self.get(replace(request, privacy=request.privacy.following(later, self._upstream.steps)))
+        return await self.get(self._skipping(len(earlier), request))
+
+    async def past_earlier_entries(self, request: FetchRequest) -> FetchRequest:
+        """Return the applied `request` without the entries before the upstream, if they all lack its module.
+
+        A file in Go's module cache may have come from one of them, so it would otherwise never be verified or shared.
+        """
+        module = request.key.module
+        if earlier := self._upstream.earlier_entries(module.path):
+            first = replace(request, privacy=request.privacy._replace(proxies=earlier))
+            with first.applied(), fail_fast(), suppress(SourceError):
+                try:
+                    await self._upstream.fetch_file(FileKey(module, FileKind.MOD), BytesSink(), _discard)
+                except NotFound:
+                    return self._skipping(len(earlier), request)
+        return request
+
+    def _skipping(self, count: int, request: FetchRequest) -> FetchRequest:
+        later = request.privacy.proxies[count:]
+        return replace(request, privacy=request.privacy.following(later, self._upstream.steps))
 
     async def _can_synthesize(self, request: FetchRequest, verdict: FailureVerdict) -> bool:
         """Return whether an `.info` file without a time may stand in for the real one.
@@ -512,3 +531,7 @@ def _deserves_own_attempt(outcome: Outcome, *, joined_prefetch: bool, joined_sea
         return False
     met_outage = any(isinstance(error, Unreachable) for error in outcome.tried)
     return has_waiting_client() and (joined_prefetch or (joined_search and met_outage))
+
+
+async def _discard(_source: object) -> None:
+    """Accept a download that was only meant to show whether a source has the file."""
