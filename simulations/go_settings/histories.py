@@ -2,13 +2,18 @@
 
 | Step | Meaning |
 | --- | --- |
+| `project WORD…` | Comes first, and sets the fields of `Layout` in `project.py` |
 | `save`, `export` or `makefile NAME=VALUE` | Sets a variable with `go env -w`, in the shell, or in the Makefile |
-| `clone`, `fetch` or `pull KIND…` | Gets a commit that imports a new `public` or `private` module, or both |
+| `variable` or `nested NAME=VALUE` | Sets it in the Makefile, through one or two other variables |
+| `hidden NAME=VALUE` | Sets it in a script outside the repository, which the user sources only for `make` |
+| `clone`, `fetch` or `pull CHANGE…` | Gets a commit that adds or upgrades modules; see `Project.push` |
+| `tool` | Makes `go` clone a private module that the project does not import |
 | `fill` | Fills Go's module cache from another shell, which exports all of the history's settings |
 | `build` | Runs `go build` without the Makefile, slowly enough for the node to notice |
 | Any other | Runs one of `COMMANDS` in `laptop.py` |
 
-In a value, CURRENT stands for `$(go env GOPROXY)`, and other capitals for the URLs in `servers.py`.
+In a value, CURRENT stands for `$(go env GOPROXY)`, OWNER for the prefix of the private modules, and other capitals
+for the URLs in `servers.py`.
 """
 
 from __future__ import annotations
@@ -16,17 +21,24 @@ from __future__ import annotations
 import random
 from typing import Final
 
-PRIVATE_HOST: Final = "git.corp.example"
-PLACES: Final = ("save", "export", "makefile")
+from simulations.go_settings.project import OWNERS, REMOTES
 
-_PATTERNS: Final = (PRIVATE_HOST, "*.corp.example", f"other.example,{PRIVATE_HOST}/")
+PLACES: Final = ("save", "export", "hidden", "makefile", "variable", "nested")
+
+_PATTERNS: Final = ("OWNER", "other.example,OWNER/", "OWNER/private*", "OWNER/private*", "other.example,OWNER/priv*")
+_WILDCARDS: Final = {"company": "*.corp.example", "github": "github.com/corp/*"}
 _OTHER_PATTERNS: Final = ("none", "other.example")
 _EPISODES: Final = (
     ("build",),
     ("make",),
     ("restart",),
     ("get",),
+    ("add",),
+    ("make-add",),
+    ("make-get",),
     ("run",),
+    ("fetch +public opened +private",),
+    ("fetch opened", "pull public", "make-download"),
     ("fetch public private",),
     ("pull public private",),
     ("pull public", "build"),
@@ -41,29 +53,56 @@ _EPISODES: Final = (
 def generate(seed: int) -> list[str]:
     """Return a history. Its settings may be wrong for the project, so that `go` itself fails or leaks."""
     rng = random.Random(seed)
-    usual_place = rng.choice(PLACES)
+    host = rng.choice(list(OWNERS))
+    relation = rng.choice(["path", "remote", "remote", "both", "tool", "none", "none"])
+    project = _project(rng, host, relation)
+    usual_place = rng.choice(["save", "hidden", *PLACES])
     setup = [rng.choice(["on", "on", "on", "on-here"])]
-    for setting in _settings(rng):
+    for setting in _settings(rng, (*_PATTERNS, _WILDCARDS[host])):
         place = usual_place if rng.random() < 0.7 else rng.choice(PLACES)
         setup.append(f"{place} {setting}")
-    first_use = rng.choice(["build", "build", "make", "make", "make-get", "make-run", "run-make"])
-    if first_use == "build" or rng.random() < 0.2:
+    first_use = rng.choice([*["build"] * 5, "make", "make", "make-get", "make-run", "run-make"])
+    if (first_use == "build" and "vendored" not in project) or rng.random() < 0.3:
         setup.append("fill")
+    if relation == "tool":
+        setup.append("tool")
     rng.shuffle(setup)
-    later = [step for episode in rng.sample(_EPISODES, 3) for step in episode]
-    history = ["clone public private", *setup, first_use, *later]
+    later = [step for episode in rng.sample(_EPISODES, rng.randint(1, 3)) for step in episode]
+    if any(step.startswith("hidden") for step in setup):  # These two commands declare that their settings are real.
+        later = [f"make-{step}" if step in ("get", "add") else step for step in later]
+    clone = rng.choice(["clone public private", "clone public private opened"])
+    last_fetch = "fetch +public public private opened" + (" +opened" if "opened" in clone else "")
+    history = [project, clone, *setup, first_use, *later]
+    if "build" not in history:  # The node may miss a short build that downloads nothing.
+        history.append("build")
+    history += [last_fetch, "merge"] if "vendored" in project else [last_fetch]
     if rng.random() > 0.9:  # `get` and `run` then start temporary nodes.
-        return [step for step in history if step not in ("on", "on-here", "restart")]
+        return [step for step in history if step not in ("on", "on-here", "restart", "add", "make-add")]
     return history
 
 
-def _settings(rng: random.Random) -> list[str]:
+def _project(rng: random.Random, host: str, relation: str) -> str:
+    words = ["project", f"host={host}"]
+    if relation in ("path", "both"):
+        words.append("owned_path")
+    if relation in ("remote", "both"):
+        words.append(f"remote={rng.choice(list(REMOTES))}")
+    words += rng.choice([[], [], ["licensed"], ["licensed_libraries"], *[["licensed", "licensed_libraries"]] * 2])
+    if rng.random() < 0.2:
+        words.append("vendored")
+    return " ".join(words)
+
+
+def _settings(rng: random.Random, patterns: tuple[str, ...]) -> list[str]:
     """Return assignments. A variable may occur twice, so that one place overrides or extends another."""
+    if rng.random() < 0.5:  # Most companies use Git or one proxy, and arbitrary settings often bypass the node.
+        pattern = rng.choice(patterns)
+        return rng.choice([[f"GOPRIVATE={pattern}"], ["GOPROXY=COMPANY,CURRENT", f"GONOSUMDB={pattern}"]])
     settings = [f"GOPROXY={_goproxy(rng)}" for _ in range(rng.choice([0, 1, 1, 1, 1, 2]))]
-    settings.append(f"{rng.choice(['GOPRIVATE', 'GONOSUMDB'])}={rng.choice(_PATTERNS)}")
+    settings.append(f"{rng.choice(['GOPRIVATE', 'GONOSUMDB'])}={rng.choice(patterns)}")
     for name, chance in ("GOPRIVATE", 0.15), ("GONOPROXY", 0.3), ("GONOSUMDB", 0.15):
         if rng.random() < chance:
-            settings.append(f"{name}={rng.choice(_PATTERNS + _OTHER_PATTERNS)}")
+            settings.append(f"{name}={rng.choice(patterns + _OTHER_PATTERNS)}")
     return settings
 
 

@@ -12,14 +12,15 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.go.gomod.module import ModuleVersion
 from simulations.go_settings import node_clock
-from simulations.go_settings.histories import PLACES, PRIVATE_HOST
+from simulations.go_settings.histories import PLACES
+from simulations.go_settings.promises import GoEnv, Snapshot
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
+    from simulations.go_settings.project import Project
     from simulations.go_settings.servers import Servers
 
 # Each step's command with p2pmods, and without it. `on` refuses to run until the user unsets GOPROXY.
@@ -29,13 +30,22 @@ COMMANDS: Final = {
     "restart": ("p2pmods restart", "true"),
     "merge": ("git merge -q", "git merge -q"),
     "get": ("p2pmods get .", "go mod download"),
+    "add": ("p2pmods projects add", "true"),
     "run": ("p2pmods run -- go build", "go build"),
     "make": ("make", "make"),
     "make-get": ("make DO='p2pmods get .'", "make DO='go mod download'"),
+    "make-add": ("make DO='p2pmods projects add'", "true"),
+    "make-download": ("make DO='go mod download'", "make DO='go mod download'"),
     "make-run": ("make DO='p2pmods run -- go build'", "make"),
     "run-make": ("p2pmods run -- make", "make"),
 }
-_HOSTS: Final = {"public": "git.open.example", "private": PRIVATE_HOST}
+_HIDDEN: Final = ". ~/company.sh; "
+_GO_ENV: Final = "go env GOPROXY GONOPROXY GONOSUMDB"
+_MAKEFILE_LINES: Final = {
+    "makefile": "export {name} := {value}\n",
+    "variable": "OUR_{number} := {value}\nexport {name} := $(OUR_{number})\n",
+    "nested": "ORG ?= {owner}\nLIST_{number} := {template}\n{name} := ${{LIST_{number}}}\nexport {name}\n",
+}
 _GIT_COMMANDS: Final = {"clone": "git clone -q {} .", "fetch": "git fetch -q", "pull": "git pull -q"}
 _PROGRAMS: Final = {
     "systemctl": "exit 1",
@@ -51,13 +61,13 @@ class CommandFailed(Exception):
 class Laptop:
     """A laptop whose `go` has PUBLIC and SUMDB as its defaults. `p2pmods` is None if it has only `go`."""
 
-    def __init__(self, home: Path, servers: Servers, goroot: Path, p2pmods: Path | None) -> None:
+    def __init__(self, home: Path, servers: Servers, project: Project, goroot: Path, p2pmods: Path | None) -> None:
         self._home = home
         self._servers = servers
         self._has_p2pmods = p2pmods is not None
-        self._modules: list[ModuleVersion] = []
-        self._project = home / "app"
-        self._project.mkdir(parents=True)
+        self._project = project
+        self.directory = home / "app"
+        self.directory.mkdir(parents=True)
         programs = self._install(goroot)
         if p2pmods is not None:
             (programs / "p2pmods").symlink_to(p2pmods)
@@ -72,6 +82,9 @@ class Laptop:
             "HTTPS_PROXY": servers.urls["INTERNET"],
             "GIT_ALLOW_PROTOCOL": "https:file",
             "P2PMODS_LISTEN": f"127.0.0.1:{port}",
+            "P2PMODS_PEER_LISTEN": "127.0.0.1:0",
+            "P2PMODS_MDNS": "off",
+            "P2PMODS_NAME": home.name,
         }
 
     def _install(self, goroot: Path) -> Path:
@@ -79,6 +92,7 @@ class Laptop:
         servers, programs = self._servers, self._home / "goroot/bin"
         programs.mkdir(parents=True)
         (self._home / "tmp").mkdir()
+        (self._home / "company.sh").touch()
         shutil.copy(goroot / "bin/go", programs)
         for name in "src", "pkg", "lib", "VERSION":
             (programs.parent / name).symlink_to(goroot / name)
@@ -89,7 +103,8 @@ class Laptop:
         (self._home / ".config/go/telemetry").mkdir(parents=True)
         (self._home / ".config/go/telemetry/mode").write_text("off")
         (self._home / ".gitconfig").write_text(
-            f'[url "{servers.git.root.as_uri()}/"]\ninsteadOf = https://\n'
+            f'[url "{self._project.directory.as_uri()}"]\ninsteadOf = {self._project.url}\n'
+            f"[include]\npath = {servers.git_config}\n[http]\nproxy = {servers.urls['INTERNET']}\n"
             f"[core]\nsshCommand = false\n[trace2]\nnormalTarget = {servers.git_trace}\n"
         )
         for name, line in _PROGRAMS.items():
@@ -103,16 +118,63 @@ class Laptop:
         if verb in PLACES:
             await self._set(verb, argument)
         elif verb in _GIT_COMMANDS:
-            await self._shell(_GIT_COMMANDS[verb].format(self._push(argument.split())))
+            if argument:
+                self._project.push(argument.split())
+            await self.shell(_GIT_COMMANDS[verb].format(self._project.url))
+        elif verb == "tool":
+            tool = self._project.publish_new("private")
+            await self.shell(f"cd && GOPROXY=direct GONOSUMDB={tool.path} go mod download {tool}")
         elif verb == "fill":
             settings = [other.split()[1] for place in PLACES for other in history if other.startswith(f"{place} ")]
             exports = "".join(f'export "{self._expand(setting)}"; ' for setting in settings)
-            await self._shell(f"{exports}go mod download")
+            await self.shell(f"{exports}go mod download")
         elif verb == "build":
             await self._build_slowly()
         else:
             with_p2pmods, without = COMMANDS[verb]
-            await self._shell(with_p2pmods if self._has_p2pmods else without)
+            line = with_p2pmods if self._has_p2pmods else without
+            await self.shell(_HIDDEN + line if "make" in verb else line)
+
+    async def create_team(self, private_via: str) -> str:
+        """Return the invite. Raises CommandFailed."""
+        output = await self.shell(
+            f"cd && env -u GOPROXY p2pmods team create office --private-via {private_via} --yes"
+        )
+        return str(re.findall(r"p2pmods join (office:.*)", output)[0])
+
+    async def join(self, invite: str, private_via: str) -> None:
+        await self.shell(f"cd && p2pmods join {invite} --private-via {private_via} --yes")
+
+    async def snapshot(self) -> Snapshot:
+        """Read the settings and the module cache from outside the project, so that the node learns nothing."""
+        is_cloned = (self.directory / "Makefile").exists()
+        scripted = f"make -f app/Makefile DO='{_GO_ENV}'" if is_cloned else _GO_ENV
+        lines = (await self.shell(f"cd; {_GO_ENV}; {scripted}; {_HIDDEN}{scripted}")).splitlines()
+        shell, with_makefile, real = (GoEnv(*lines[start : start + 3]) for start in (0, 3, 6))
+        downloads = self._home / "go/pkg/mod/cache/download"
+        labels = downloads.with_name("vcs").glob("*.info")
+        urls = {
+            label.read_text().removesuffix(".git")
+            for label in labels
+            if any(label.with_suffix("").glob("objects/*/*"))
+        }
+        paths = {module.path for module in self._project.published}
+        go_mod = (self.directory / "go.mod").read_text() if is_cloned else ""
+        return Snapshot(
+            shell,
+            with_makefile,
+            real,
+            uses_node=all(self._reaches_node(env.proxy) for env in (shell, with_makefile, real)),
+            cached=frozenset(str(file.relative_to(downloads)) for file in downloads.rglob("*.zip")),
+            cloned=frozenset(path for path in paths if any(url.endswith(path.removesuffix(".git")) for url in urls)),
+            required=frozenset(paths.intersection(go_mod.split())),
+        )
+
+    def _reaches_node(self, goproxy: str) -> bool:
+        """Return whether the request for a public module gets past all entries before the node."""
+        urls = {name: re.escape(url) for name, url in self._servers.urls.items()}
+        skipped = f"({urls['COMPANY']}|{urls['FILES']})[,|]|{urls['BROKEN']}[|]"
+        return re.match(f"({skipped})*http://{self._env['P2PMODS_LISTEN']}", goproxy) is not None
 
     async def download_everything(self) -> None:
         """Download all modules so far into an empty cache, with the project's settings. Raises CommandFailed.
@@ -120,65 +182,57 @@ class Laptop:
         This runs outside the project, so that one failure does not hide the other requests. It also makes `go` look
         up the paths that no pattern keeps from the checksum database, as it does when a user adds such a module.
         """
-        modules = " ".join(map(str, self._modules))
-        await self._shell(f"GOMODCACHE=~/empty make DO='go -C .. mod download {modules}'")
+        modules = " ".join(map(str, self._project.published))
+        await self.shell(f"{_HIDDEN}GOMODCACHE=~/empty make DO='go -C .. mod download {modules}'")
 
-    async def pass_time(self, seconds: int) -> None:
-        """Let the node, if one is running, do the background work of this many seconds."""
+    @property
+    def node_pids(self) -> list[int]:
+        """The process ID of the node, if one is running."""
         file = self._home / ".local/share/p2pmods/node.json"
-        if file.exists():
-            await node_clock.advance(json.loads(file.read_text())["pid"], seconds)
+        return [json.loads(file.read_text())["pid"]] if file.exists() else []
 
     async def aclose(self) -> None:
         with trio.CancelScope(shield=True):
-            await self._shell("p2pmods stop || true")
+            await self.shell("p2pmods stop || true")
 
     async def _set(self, place: str, setting: str) -> None:
         name, _, value = self._expand(setting).partition("=")
         if place == "save":
-            await self._shell(f'go env -w {name}="{value}"')
+            await self.shell(f'go env -w {name}="{value}"')
         elif place == "export":
-            self._env[name] = await self._shell(f'printf %s "{value}"')
+            self._env[name] = await self.shell(f'printf %s "{value}"')
+        elif place == "hidden":
+            with (self._home / "company.sh").open("a") as script:
+                script.write(f'export {name}="{value}"\n')
         else:
-            with (self._project / "Makefile").open("a") as makefile:
-                makefile.write(f"export {name} := {value.replace('$(', '$(shell ')}\n")
+            owner = self._project.layout.owner
+            value = value.replace("$(", "$(shell ")
+            words = {"name": name, "value": value, "owner": owner, "template": value.replace(owner, "$(ORG)")}
+            with (self.directory / "Makefile").open("a") as makefile:
+                makefile.write(_MAKEFILE_LINES[place].format(number=makefile.tell(), **words))
 
     def _expand(self, setting: str) -> str:
-        values = self._servers.urls | {"CURRENT": "$(go env GOPROXY)"}
+        values = self._servers.urls | {"CURRENT": "$(go env GOPROXY)", "OWNER": self._project.layout.owner}
         return re.sub("[A-Z]+", lambda word: values.get(word[0], word[0]), setting)
-
-    def _push(self, kinds: list[str]) -> Path:
-        """Commit an import of a new module of each kind, as a teammate would, and return the remote repository."""
-        for kind in kinds:
-            self._modules.append(ModuleVersion(f"{_HOSTS[kind]}/lib{len(self._modules)}.git", "v1.0.0"))
-            self._servers.publish(self._modules[-1])
-        modules = sorted(self._modules, key=str)
-        requires = "".join(f"require {module.path} {module.version}\n" for module in modules)
-        files = {
-            "go.mod": f"module app\n\ngo 1.21\n\n{requires}",
-            "go.sum": "".join(self._servers.sums[module] for module in modules),
-            "app.go": "package app\n" + "".join(f'import _ "{module.path}"\n' for module in modules),
-            "Makefile": "DO = go build\nall:\n\t@$(DO)\n",
-        }
-        return self._servers.git.commit(self._home.name, files)
 
     async def _build_slowly(self) -> None:
         """Run a build whose compiler waits until the node has had time to notice it."""
-        await self._shell(
+        await self.shell(
             "rm -f ~/compiling; touch ~/hold; mkfifo ~/status; "
             "(go build -toolexec held; status=$?; touch ~/compiling; echo $status >~/status) >~/output 2>&1 & "
             "until [ -e ~/compiling ]; do sleep 0.05; done"
         )
         try:
-            await self.pass_time(2)
+            await node_clock.advance(self.node_pids, 2)
         finally:
             with trio.CancelScope(shield=True):
-                await self._shell("rm ~/hold; read status <~/status; rm ~/status; cat ~/output; exit $status")
+                await self.shell("rm ~/hold; read status <~/status; rm ~/status; cat ~/output; exit $status")
 
-    async def _shell(self, line: str) -> str:
+    async def shell(self, line: str) -> str:
+        """Run a command line in the project, and return its output. Raises CommandFailed."""
         done = await trio.run_process(
             ["sh", "-c", line],
-            cwd=self._project,
+            cwd=self.directory,
             env=self._env,
             capture_stdout=True,
             stderr=subprocess.STDOUT,

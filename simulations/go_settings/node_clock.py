@@ -17,19 +17,22 @@ SITE: Final = Path(__file__).with_name("site")  # for the node's PYTHONPATH
 _POLL_INTERVAL: Final = 0.002
 
 
-async def advance(pid: int, seconds: int) -> None:
-    """Advance the node's clock. It jumps only while the node and this process's servers have nothing to do."""
+async def advance(pids: list[int], seconds: int) -> None:
+    """Advance the nodes' clocks. They jump only while the nodes and this process's servers have nothing to do."""
+    if not pids:
+        return
     for _ in range(seconds):
-        await _wait_idle(pid)
-        os.kill(pid, signal.SIGUSR1)
-    await _wait_idle(pid)
+        await _wait_idle(pids)
+        for pid in pids:
+            os.kill(pid, signal.SIGUSR1)
+    await _wait_idle(pids)
 
 
-async def _wait_idle(pid: int) -> None:
+async def _wait_idle(pids: list[int]) -> None:
     while True:
-        before = _idle_state(pid)
-        await trio.testing.wait_all_tasks_blocked(_POLL_INTERVAL if before else 10 * _POLL_INTERVAL)
-        if before and before == _idle_state(pid):
+        before = list(map(_idle_state, pids))
+        await trio.testing.wait_all_tasks_blocked(_POLL_INTERVAL if all(before) else 10 * _POLL_INTERVAL)
+        if all(before) and before == list(map(_idle_state, pids)):
             return
 
 

@@ -11,7 +11,6 @@ from p2pmods.testing.modzips import make_module_zip
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults
-from simulations.go_settings.histories import PRIVATE_HOST
 from simulations.virtual.git_repos import GitHost
 
 if TYPE_CHECKING:
@@ -19,7 +18,11 @@ if TYPE_CHECKING:
 
     from p2pmods.go.gomod.module import ModuleVersion
 
-_PRIVATE_PATH: Final = re.compile(rf"{re.escape(PRIVATE_HOST)}/lib[0-9]+")
+_PRIVATE_PATH: Final = re.compile(r"(?:git\.corp\.example|github\.com/corp)/private[0-9]+")
+
+
+def is_private(path: str) -> bool:
+    return "/private" in path
 
 
 class Servers:
@@ -37,18 +40,18 @@ class Servers:
         self.git = GitHost(root / "git")
         self.git_trace = root / "git-trace"
         self.git_trace.touch()
+        self.git_config = root / "git-config"  # which every laptop includes
+        self.git_config.write_text(f'[url "{self.git.root.as_uri()}/"]\ninsteadOf = https://\n')
         self.sums: dict[ModuleVersion, str] = {}
         self._files = root / "files"
+        self._downloads: set[str] = set()
 
     @property
     def urls(self) -> dict[str, str]:
         return {name: server.url for name, server in self.http.items()} | {"FILES": self._files.as_uri()}
 
-    def publish(self, module: ModuleVersion) -> None:
+    def publish(self, module: ModuleVersion, files: dict[str, str]) -> None:
         """Put a module on the servers that should have it, and its go.sum lines into `sums`."""
-        if module in self.sums:
-            return
-        files = {"go.mod": f"module {module.path}\n\ngo 1.21\n", "lib.go": "package lib\n"}
         mod = files["go.mod"].encode()
         data = make_module_zip(module, {name: text.encode() for name, text in files.items()})
         h1 = check_module_zip(module, len(data), lambda offset, length: data[offset : offset + length]).h1
@@ -56,19 +59,37 @@ class Servers:
         self.sums[module] = f"{version} {h1}\n{version}/go.mod {hash_go_mod(mod)}\n"
         self.git.commit(module.path, files, module.version)
         self.http["MIRROR"].add(module, data, mod=mod)
-        if not module.path.startswith(PRIVATE_HOST):
+        if not is_private(module.path):
             self.http["PUBLIC"].add(module, data, mod=mod)
             self.sumdb.add(module, h1, hash_go_mod(mod))
             return
         self.http["COMPANY"].add(module, data, mod=mod)
-        (self._files / module.path / "@v").mkdir(parents=True)
+        (self._files / module.path / "@v").mkdir(parents=True, exist_ok=True)
         for path, content in self.http["COMPANY"].files.items():
             (self._files / path.lstrip("/")).write_bytes(content)
+
+    def begin_outage(self) -> None:
+        """Make every source of modules fail. Git then connects to INTERNET, except for the project itself."""
+        self.git_config.write_text("")
+        for server in self.http.values():
+            server.fault("", upstream_faults.status(503))
+
+    def has_served(self, module: ModuleVersion) -> bool:
+        """Return whether anyone has downloaded a public module's zip from a proxy."""
+        self._record_downloads()
+        return f"/{module.path}/@v/{module.version}.zip" in self._downloads
+
+    def forget_downloads(self) -> None:
+        self._downloads.clear()
+
+    def _record_downloads(self) -> None:
+        self._downloads.update(self.http["PUBLIC"].requests, self.http["MIRROR"].requests)
 
     def take_private_paths(self) -> dict[tuple[str, str], str]:
         """Return a request for each server and private path that it has received since the last call."""
         requests = [("GIT", path) for path in re.findall(r"start \S*upload-pack (.*)", self.git_trace.read_text())]
         self.git_trace.write_text("")
+        self._record_downloads()
         for name, server in self.http.items():
             requests += [(name, request.path) for request in server.log]
             server.log.clear()

@@ -1,4 +1,4 @@
-"""Under any Go settings, p2pmods sends no private path that `go` would not, and works wherever `go` does."""
+"""Under any Go settings, p2pmods keeps private paths secret, prepares public modules, and works where `go` does."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from simulations import upstream_faults
-from simulations.go_settings.comparison import P2PMODS, PAUSE_DURATION, find_faults, open_laptop
+from simulations.go_settings.comparison import Verdict, compare
+from simulations.go_settings.first_day import generate_day, play_day
 from simulations.go_settings.histories import generate
 from tests.seeds import seeds
 
@@ -18,36 +18,79 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux" or not shutil.which("make"), reason="needs Linux and make"),
 ]
 
+PROXY = "hidden GOPROXY=COMPANY,CURRENT; hidden GONOSUMDB=OWNER/private*"  # With these settings, `go` clones nothing.
+LICENSES = "licensed licensed_libraries"
+
+
+async def play_warm(project: str, setup: str, *later: str) -> Verdict:
+    """Set up p2pmods with a warm cache, build, and fetch a module of each kind. No promise may break."""
+    history = [f"project {project}", "clone public private", *setup.split("; "), "fill", "on", "build"]
+    history += ["fetch +public opened private", *later]
+    verdict = await compare(history)
+    assert verdict.faults == {}, "; ".join(history)
+    return verdict
+
 
 async def test_the_proxy_before_the_node_keeps_private_paths_from_the_others() -> None:
-    history = generate(55)
-    assert "save GOPROXY=COMPANY|COMPANY,CURRENT,off" in history, "the generator has changed; choose another seed"
-    assert await find_faults(history) == {}
+    settings = ["save GONOSUMDB=*.corp.example", "save GOPROXY=COMPANY|COMPANY,CURRENT,off"]
+    verdict = await compare(
+        ["project", "clone public private", "fill", "on", *settings, "build", "pull public private", "get"]
+    )
+    assert verdict == Verdict(prefetched={"git.open.example/public2.git@v1.0.0"})
 
 
-async def test_a_warm_build_reveals_no_path_that_only_the_makefile_calls_private() -> None:
-    history = generate(62)
-    start = ["fill", "on", "makefile GOPRIVATE=*.corp.example", "build"]
-    assert history[1:5] == start, "the generator has changed; choose another seed"
-    assert await find_faults(history) == {}
+@pytest.mark.parametrize(
+    ("project", "setup"),
+    [
+        (f"host=github remote=scp {LICENSES}", PROXY),
+        ("", PROXY.replace("hidden", "nested")),
+        pytest.param("", "makefile GOPRIVATE=*.corp.example", marks=pytest.mark.long),
+        pytest.param(f"owned_path {LICENSES}", PROXY, marks=pytest.mark.long),
+        pytest.param("host=github remote=https-user", PROXY, marks=pytest.mark.long),
+        pytest.param("host=github remote=ssh-port", PROXY, marks=pytest.mark.long),
+        pytest.param("host=github", "hidden GOPRIVATE=OWNER", marks=pytest.mark.long),
+        pytest.param("host=github", f"{PROXY}; tool", marks=pytest.mark.long),
+    ],
+    ids=["scp", "variables", "makefile", "path", "https", "ssh", "cloned", "cloned-elsewhere"],
+)
+async def test_one_clue_protects_the_private_modules_and_leaves_the_others(project: str, setup: str) -> None:
+    verdict = await play_warm(project, setup)
+    assert verdict.prefetched
+    assert not verdict.unavoidable
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", seeds(6))
-async def test_p2pmods_adds_no_leak_and_no_failure(seed: int) -> None:
+@pytest.mark.parametrize("project", ["owned_path", "vendored"])
+@pytest.mark.parametrize("command", ["make-download", "make-get", "make-add"])
+async def test_confirmed_settings_release_the_public_modules(project: str, command: str) -> None:
+    later = ["merge", command, "pull +opened opened public private"]
+    verdict = await play_warm(project, "hidden GOPRIVATE=OWNER/private*", *later)
+    assert {"git.corp.example/opened3.git@v1.5.0", "git.open.example/public7.git@v1.0.0"} <= verdict.prefetched
+    assert not verdict.unavoidable
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("setup", [PROXY, "hidden GOPRIVATE=OWNER"], ids=["proxy", "git"])
+async def test_a_download_without_the_patterns_releases_no_private_module(setup: str) -> None:
+    start = ["project owned_path", "clone public private", *setup.split("; "), "fill", "on"]
+    verdict = await compare([*start, "pull public", "build", "fetch public private"])
+    assert verdict == Verdict(prefetched={"git.open.example/public3.git@v1.0.0"})
+
+
+@pytest.mark.long
+async def test_a_vendored_project_needs_no_clue() -> None:
+    assert await play_warm(f"vendored {LICENSES}", PROXY) == Verdict()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", seeds(12))
+async def test_p2pmods_adds_no_leak_and_misses_no_public_module(seed: int) -> None:
     history = generate(seed)
-    assert await find_faults(history) == {}, "; ".join(history)
+    assert (await compare(history)).faults == {}, "; ".join(history)
 
 
-async def test_the_fetched_commit_of_a_public_project_is_prepared() -> None:
-    """A node that did nothing during the pauses would pass the other tests."""
-    async with open_laptop(P2PMODS) as (laptop, servers):
-        for step in "clone public", "on", "build", "fetch public":
-            await laptop.play(step)
-            await laptop.pass_time(PAUSE_DURATION)
-        for server in servers.http.values():
-            server.fault("", upstream_faults.status(503))
-        shutil.rmtree(servers.git.root / "git.open.example")
-        assert "/git.open.example/lib1.git/@v/v1.0.0.zip" in servers.http["PUBLIC"].requests
-        await laptop.play("merge")
-        await laptop.play("build")
+@pytest.mark.first_variant
+@pytest.mark.parametrize("seed", seeds(6))
+async def test_a_company_survives_an_outage_on_its_first_day(seed: int) -> None:
+    day = generate_day(seed)
+    assert (await play_day(day)).faults == {}, day
