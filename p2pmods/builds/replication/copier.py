@@ -185,8 +185,9 @@ class Copier:
             if need.h1:
                 await self._copy_private(mesh, need)
             elif self._fetcher.local_files.is_held(key):
-                with suppress(FetchFailed):  # This links it from Go's module cache.
+                with suppress(FetchFailed):  # This links it and its `.info` from Go's module cache.
                     await self._fetcher.get(FetchRequest(key, cached_only=True))
+                    await self._fetcher.read(key.module, FileKind.INFO, cached_only=True)
             else:
                 public.append(need)
         if public:

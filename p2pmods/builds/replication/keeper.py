@@ -36,7 +36,7 @@ from p2pmods.builds.projects.known_project import distinct
 from p2pmods.builds.projects.large_graphs import is_large
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.go.gomod.paths import is_toolchain
-from p2pmods.go.gomod.semver import sort_key
+from p2pmods.go.gomod.semver import is_pseudo_version, sort_key
 from p2pmods.protocol.replication.needs import Need
 from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
@@ -361,7 +361,7 @@ class Keeper:
         """Return those of a project's `needs` that may be requested, with the zips last."""
         allowed = {}
         for need in sorted(needs, key=lambda need: (need.is_zip, need)):
-            is_wanted = not need.name.endswith(".info") or self._privacy.may_tell_peers(need.path)
+            is_wanted = not need.name.endswith(".info") or self._can_fetch_info(need.path)
             is_wanted = is_wanted or self._privacy.is_withheld(need.path)
             decision = self._privacy.for_project(project.settings.private, need.path)
             if is_wanted and decision.is_allowed and not self._inventory.is_refused(need.name):
@@ -380,6 +380,9 @@ class Keeper:
             if only_linked := self._not_downloaded(demand, new):
                 held = self._fetcher.local_files.filter_held([need.key for need in only_linked])
                 new = [need for need in new if need not in only_linked or need.key in held]
+            infos = self._missing_infos(demand, {need: needs[need] for need in (*extra, *new)})
+            new = [*infos, *new]  # They come first, so that no limit or outage leaves a zip without its time.
+            decisions = needs | infos
             if not new:
                 continue
             allowance[demand] = self._budget(demand) - sum(file.size for file in kept.values())
@@ -387,9 +390,21 @@ class Keeper:
                 today = self._inventory.downloaded_since(extra, time.time() - _DAY)
                 allowance[demand] = min(allowance[demand], self._limits.max_daily_repository_bytes - today)
             for need in new if allowance[demand] > 0 else ():
-                missing.setdefault(need.key, _Missing(need.h1, False, needs[need], demand))
+                missing.setdefault(need.key, _Missing(need.h1, False, decisions[need], demand))
         self._allowance = allowance
         return missing
+
+    def _missing_infos(self, demand: Demand, needs: dict[Need, PrivacyDecision]) -> dict[Need, PrivacyDecision]:
+        """Return the missing `.info` files of the releases whose zips are among the extra `needs`. Blocks."""
+        only_linked = self._not_downloaded(demand, needs)
+        infos = {info: needs[need] for need in needs if need not in only_linked for info in _infos([need])}
+        found = self._inventory.find(infos)
+        missing = (info for info in infos if info not in found and self._can_fetch_info(info.path))
+        return {info: infos[info] for info in missing if not is_pseudo_version(info.key.module.version)}
+
+    def _can_fetch_info(self, path: str) -> bool:
+        """Return false if only version control has the file. A copy from a teammate brings its own."""
+        return self._privacy.may_tell_peers(path) or self._privacy.may_ask_proxy(path)
 
     def _not_downloaded(self, demand: Demand, needs: Iterable[Need]) -> set[Need]:
         """Return those extra files that are only taken from Go's module cache. Blocks."""
@@ -435,7 +450,7 @@ class Keeper:
             if demand in self._allowance:
                 self._allowance[demand] -= size
             # If no source delivers an `.info` file, it is synthesized and not stored.
-            is_temporary = key.kind is not FileKind.INFO or self._pacer.is_slowed
+            is_temporary = key.kind is not FileKind.INFO or self._pacer.is_slowed or not self._is_online()
         except FetchFailed as failure:
             is_temporary = failure.verdict is FailureVerdict.UNAVAILABLE or not self._privacy.may_ask_proxy(
                 key.module.path

@@ -1,8 +1,8 @@
 """Gets the metadata that a copy lacks from teammates, because a first attempt has failed or a file was damaged.
 
 Without a go.sum, a private copy is usable only with its manifest or the statement of its witness, and a vanished zip
-only with its go.mod and checksum record. Both need their `.info` for the commit time. The gaps are found on disk, so
-a restart forgets none.
+only with its go.mod and checksum record. Every copy needs its `.info` for the commit time. The gaps are found on
+disk, so a restart forgets none.
 """
 
 from __future__ import annotations
@@ -108,7 +108,7 @@ class MetadataRepair:
         self._next_round_at = trio.current_time() + min(_PAUSE_FACTOR * cost, self._limits.reread_interval)
 
     def _list_files(self, teams: Sequence[Mesh]) -> tuple[dict[Need, None], float]:
-        """Return the vanished zips and the teams' private files, newest first, and the CPU time taken. Blocks."""
+        """Return the vanished zips, the teams' private files, the undated copies, and the CPU time taken. Blocks."""
         store, started = self._store, time.thread_time()
         is_shared = cache(lambda path: any(mesh.policy.is_team_module(path) for mesh in teams))
         shared = [file for file in store.pinned.all_files() if is_shared(file.key.module.path)]
@@ -117,6 +117,8 @@ class MetadataRepair:
         shared.sort(key=lambda file: file.source.at, reverse=True)
         files = [need for need in map(Need, store.vanished.names()) if store.has(need.key)]
         files += [Need(str(file.key), file.h1) for file in shared if file.h1 and file.source.kind.is_untrusted]
+        undated = (file.key for file in store.file_rows.undated_copies())
+        files += [Need(str(key)) for key in undated if not is_pseudo_version(key.module.version)]
         return dict.fromkeys(files), time.thread_time() - started
 
     async def _check(self, need: Need) -> bool:

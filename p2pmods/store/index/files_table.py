@@ -334,6 +334,14 @@ class FileRows:
         """Return the stored files of the module `path` that have signatures among their evidence."""
         return self.select("""path = ? AND place = 0 AND instr(evidence, '"signed"')""", (path,))
 
+    def undated_copies(self) -> list[StoredFile]:
+        """Return the verified zips from peers whose real `.info` file is not in the store."""
+        return self.select(
+            "place = 0 AND kind = 'zip' AND proven AND source_kind = 'peer' AND NOT EXISTS ("
+            "SELECT 1 FROM files AS info WHERE info.path = files.path AND info.version = files.version"
+            " AND info.kind = 'info' AND info.place = 0 AND info.synthesised = 0)"
+        )
+
     def module_cache_usage(self) -> Usage:
         """Return totals for the files that only the module cache has. This is slow, as it reads all of their rows."""
         return Usage(*self._read_separately(_IN_MODULE_CACHE)[0])
