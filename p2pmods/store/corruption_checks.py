@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import MalformedData, StoreError, ZipRefused
-from p2pmods.go.gomod.info import MAX_INFO
+from p2pmods.go.gomod.info import MAX_INFO, info_for_go
 from p2pmods.go.gomod.modfile import MAX_GO_MOD
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.go.gomod.paths import is_toolchain
@@ -172,8 +172,9 @@ class FileVerifier:
         key, core = placeholder.key, self._core
         source = Source(SourceKind.MODULE_CACHE, str(core.layout.modules), core.clock())
         try:
-            if key.kind is FileKind.INFO and fs.pread(descriptor, 0, MAX_INFO) == synthesized_info(key.module):
-                core.rows.put(synthesized_row(key, core.layout, synthesized_info(key.module), core.clock(), status))
+            info = fs.pread(descriptor, 0, MAX_INFO) if key.kind is FileKind.INFO else None
+            if info is not None and info in (info_for_go(key.module), synthesized_info(key.module)):
+                core.rows.put(synthesized_row(key, core.layout, info, core.clock(), status))
                 return None
             checked = check_file(key, status.st_size, descriptor)
             verified = admit(checked, source, (), require_proof=is_toolchain(key.module.path))

@@ -510,9 +510,10 @@ class Store:
         """Delete a stored `.info` file, so that a better one can take its place. Blocks. Raises StoreError."""
         with self._core.path_lock(key.module.path):
             row = self._core.rows.get(key)
-            if row is not None and not row.synthesized:
+            if row is not None:
                 fs.remove(row.path)
-                self._core.audit.evicted(row, reason)
+                if not row.synthesized:
+                    self._core.audit.evicted(row, reason)
                 self._core.forget([row])
 
     def evict(self, candidate: StoredZip, reason: str) -> int:

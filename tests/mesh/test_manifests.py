@@ -217,3 +217,18 @@ async def test_a_teammates_origin_is_kept_but_is_no_reason_to_sign(world: World,
     bob = await start(cluster, "bob", offline=True, module_cache=str(cache))
     cid = await start(cluster, "cid", bob, offline=True, need=2, signers=[ann.node_id, bob.node_id])
     assert "1 of 2 required signatures" in (await cid.file(LIB, "zip")).text
+
+
+@pytest.mark.parametrize(("offline", "time"), [(False, "2024-01-02T03:04:05Z"), (True, "0001-01-01T00:00:01Z")])
+async def test_a_signers_placeholder_is_used_only_if_the_origin_fails(
+    world: World, cluster: Cluster, offline: bool, time: str
+) -> None:
+    world.publish(LIB, recorded=False)
+    name = f"/{LIB.path}/@v/{LIB.version}.info"
+    real = world.upstream.files.pop(name)
+    ann = await start(cluster, "ann")
+    for kind in ("mod", "zip", "info"):
+        assert (await ann.file(LIB, kind)).status_code == 200
+    bob = await start(cluster, "bob", ann, offline=offline)
+    world.upstream.files[name] = real
+    assert (await bob.file(LIB, "info")).json()["Time"] == time

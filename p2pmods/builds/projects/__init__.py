@@ -15,6 +15,6 @@ fetches the rest.
 `source_trees.py` finds the modules of a directory or a commit for `p2pmods get`.
 
 For Go's own module cache, `cache_writer.py` adds files, `cache_history.py` remembers what it has had,
-`clone_infos.py` reads commit times from its clones, and `placeholders.py` removes `.info` files without a time.
+`clone_infos.py` reads commit times from its clones, and `placeholders.py` removes made-up `.info` files.
 `known_caches.py` lists these caches.
 """

@@ -1,8 +1,8 @@
-"""Removes the `.info` files without a time from Go's module caches.
+"""Removes placeholders, the `.info` files without a real time, from Go's module caches and from the store.
 
-The node serves such a *placeholder* if no source has the real file, so that a command can finish during an outage.
-But `go` saves it and never asks again. `go get -u` then cannot tell that a release is older than a hotfix commit,
-and drops the hotfix. Earlier releases also wrote placeholders themselves, and stored those of peers.
+The node serves one if no source has the real file, so that a command can finish during an outage. But `go` saves it
+and never asks again, so `go get -u` could never tell whether that release is newer than a commit. Earlier releases
+also wrote placeholders themselves, and stored those of peers.
 """
 
 from __future__ import annotations
@@ -15,19 +15,23 @@ import trio
 
 from p2pmods.base.errors import P2pmodsError, StoreError
 from p2pmods.base.util.bounded_dict import BoundedDict
-from p2pmods.builds.projects.known_caches import known_caches
-from p2pmods.go.gomod.info import is_placeholder_info, placeholder_infos
+from p2pmods.builds.projects.known_caches import CommandCaches, known_caches
+from p2pmods.go.gomod.info import (
+    info_for_go,
+    placeholder_version,
+    timeless_infos,
+)
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.store.module_cache import ModuleCache, is_placeholder_file
 from p2pmods.store.trust.evidence import SourceKind
+from p2pmods.store.trust.placeholders import is_placeholder
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Collection, Mapping
     from pathlib import Path
 
     from p2pmods.builds.projects.registry import Projects
     from p2pmods.go.gomod.module import FileKey
-    from p2pmods.proxy.ingest.fetch_result import FetchResult
     from p2pmods.store.store import Store
     from p2pmods.store.types import StoredFile
 
@@ -40,20 +44,22 @@ _SHORT_INFOS: Final = "place = 0 AND kind = 'info' AND size <= length(version) +
 
 
 class PlaceholderCleaner:
-    """Cleans the user's `default_cache`, and the caches that `projects` were built with."""
+    """Cleans the user's `default_cache`, those of `projects`, and those of the commands that got a placeholder."""
 
     def __init__(self, store: Store, projects: Projects, default_cache: Path) -> None:
         self._store = store
         self._projects = projects
         self._default_cache = default_cache
+        self._commands = CommandCaches()
         self._deadlines: BoundedDict[FileKey, float] = BoundedDict(MAX_SERVED)
         self._served = trio.lowlevel.ParkingLot()
 
-    def record_served(self, result: FetchResult) -> None:
-        """Record a file that a client on this machine has received."""
-        if result.key.kind is FileKind.INFO and is_placeholder_info(result.key.module, result.body or b""):
-            self._deadlines[result.key] = trio.current_time() + SAVE_TIMEOUT
-            self._served.unpark_all()
+    def record_served(self, key: FileKey, environ: Mapping[str, str] | None) -> None:
+        """Record a placeholder that a client on this machine has received."""
+        if environ is not None:
+            self._commands.add(environ)
+        self._deadlines[key] = trio.current_time() + SAVE_TIMEOUT
+        self._served.unpark_all()
 
     async def run(self) -> None:
         """Remove the placeholders that the node serves, until canceled."""
@@ -77,17 +83,10 @@ class PlaceholderCleaner:
 
     async def remove_old(self) -> None:
         """Remove the placeholders from before the node's start. This lists the whole of each cache."""
-        await trio.to_thread.run_sync(self._remove_stored)
         await trio.to_thread.run_sync(self._remove_everywhere, None, abandon_on_cancel=True)
 
-    def _remove_stored(self) -> None:
-        with suppress(StoreError):
-            for row in self._store.file_rows.select(_SHORT_INFOS):
-                if row.source.kind in (SourceKind.PEER, SourceKind.MODULE_CACHE) and _is_placeholder(row):
-                    self._store.drop_info(row.key, "it has no time")
-
     def _remove_everywhere(self, keys: Collection[FileKey] | None) -> None:
-        for cache in known_caches(self._projects, self._default_cache):
+        for cache in known_caches(self._projects, self._default_cache, self._commands.directories()):
             with suppress(P2pmodsError):
                 for key in cache.short_infos() if keys is None else keys:
                     self.remove(cache, key)
@@ -97,7 +96,7 @@ class PlaceholderCleaner:
         if key.kind is not FileKind.INFO or not is_placeholder_file(key, path := cache.download / key.url_path):
             return False
         rows = self._store.rows_for(key)
-        if any(row.source.kind is SourceKind.UPSTREAM and _is_placeholder(row) for row in rows):
+        if any(map(_is_timeless_original, rows)) and not _has_unknown_time(path):
             return False  # This proxy gives no times, so `go` alone would have the same file.
         with suppress(OSError):
             path.unlink()
@@ -105,5 +104,34 @@ class PlaceholderCleaner:
         return True
 
 
-def _is_placeholder(row: StoredFile) -> bool:
-    return any(row.sha256 == hashlib.sha256(data).hexdigest() for data in placeholder_infos(row.key.module))
+async def remove_stored_placeholders(store: Store) -> None:
+    """Remove the placeholders that an earlier release has stored. The store writes new ones for file:// readers."""
+
+    def remove() -> None:
+        for row in filter(_is_outdated, store.file_rows.select(_SHORT_INFOS)):
+            trio.from_thread.check_cancelled()
+            store.drop_info(row.key, "it has no time")
+
+    with suppress(StoreError):
+        await trio.to_thread.run_sync(remove)
+
+
+def _is_outdated(row: StoredFile) -> bool:
+    is_deliberate = row.synthesized or row.source.kind is SourceKind.PUBLISHED
+    if is_deliberate and _has_content(row, info_for_go(row.key.module)):
+        return False
+    return is_placeholder(row.key, row.sha256, row.source.kind)
+
+
+def _is_timeless_original(row: StoredFile) -> bool:
+    return row.source.kind is SourceKind.UPSTREAM and _has_content(row, *timeless_infos(row.key.module))
+
+
+def _has_content(row: StoredFile, *contents: bytes) -> bool:
+    return any(row.sha256 == hashlib.sha256(data).hexdigest() for data in contents)
+
+
+def _has_unknown_time(path: Path) -> bool:
+    with suppress(OSError):
+        return placeholder_version(path.read_bytes()) is not None
+    return False

@@ -98,6 +98,8 @@ class UsedFiles:
     ) -> None:
         self.version = 0
         self.on_served: Listeners[[FetchResult]] = Listeners()  # called for `record_file`, even if nothing is saved
+        # Called for each placeholder that a client on this machine receives, with its environment if that is known.
+        self.on_placeholder: Listeners[[FileKey, Mapping[str, str] | None]] = Listeners()
         self._is_wanted = is_wanted
         self._file = data / FILE_NAME
         self._projects = projects

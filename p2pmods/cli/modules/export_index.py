@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import MalformedData
 from p2pmods.go.gocmd.toolchain_selection import LocalGo, toolchain_module, toolchain_name
-from p2pmods.go.gomod.info import format_info, synthesize_info
+from p2pmods.go.gomod.info import MAX_INFO, info_for_go, is_placeholder_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, escape_path
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.go.gomod.version_list import MAX_LIST, format_list, parse_list
@@ -33,7 +33,7 @@ def write_index(tree: ProxyTree, modules: Iterable[ModuleVersion]) -> None:
         with_zip = _with_file(tree, candidates, FileKind.ZIP)
         with_mod = _with_file(tree, candidates, FileKind.MOD)
         for module in with_zip | with_mod:
-            _ensure_info(tree, module)
+            _ensure_info(tree, module, is_earlier=module not in added)
             if is_toolchain(path):  # On every system, `go` checks that a release exists with this file.
                 _ensure_info(tree, toolchain_module(toolchain_name(module), LocalGo("", "linux", "amd64")))
         # `go` picks the highest version, and fails if that has no zip.
@@ -52,7 +52,8 @@ def _with_file(tree: ProxyTree, modules: set[ModuleVersion], kind: FileKind) -> 
     return {module for module in modules if tree.exists(FileKey(module, kind).url_path)}
 
 
-def _ensure_info(tree: ProxyTree, module: ModuleVersion) -> None:
+def _ensure_info(tree: ProxyTree, module: ModuleVersion, *, is_earlier: bool = False) -> None:
+    """Write a placeholder if there is no `.info`, or only one without a time from an earlier export."""
     name = FileKey(module, FileKind.INFO).url_path
-    if not tree.exists(name):
-        tree.put(name, format_info(synthesize_info(module)))
+    if not tree.exists(name) or (is_earlier and is_placeholder_info(module, tree.read(name, MAX_INFO))):
+        tree.put(name, info_for_go(module))

@@ -1,6 +1,11 @@
 """The `.info` file of a module version, which has its version, its commit time and sometimes its origin.
 
 No hash covers an `.info`, so its content is never trusted.
+
+If no source has the real file, a node makes up a *placeholder*. Its time matters in one case: `go get -u` keeps a
+pseudo-version if the release is older, but skips that check if the release's time is missing or zero. A placeholder
+therefore has UNKNOWN_TIME, which is before every commit. Between nodes it has no time at all, because earlier
+releases would take UNKNOWN_TIME for a real one.
 """
 
 from __future__ import annotations
@@ -23,7 +28,10 @@ MAX_INFO: Final = 1 << 20
 _MAX_NESTING: Final = 64  # Objects and lists in one .info. The `go` command writes at most two.
 MAX_VERSION: Final = 4096  # Characters. A version becomes part of a URL and of a file name.
 MAX_SHARED_ORIGIN: Final = 4096  # Bytes of JSON. An Origin typically has about 150.
+ZERO_TIME: Final = "0001-01-01T00:00:00Z"  # `go` saves a missing time as this one.
+UNKNOWN_TIME: Final = "0001-01-01T00:00:01Z"
 
+_DATED_PLACEHOLDER: Final = re.compile(rb'{"Version":"([\w.+-]+)","Time":"%s"}' % UNKNOWN_TIME.encode())
 _RFC3339: Final = re.compile(
     r"([0-9]{4}-[0-9]{2}-[0-9]{2}T(?!24)[0-9]{2}:[0-9]{2}:[0-9]{2})"  # Unlike Go, newer Pythons accept 24:00:00.
     r"(?:\.[0-9]{1,32})?(?:Z|([+-])([0-9]{2}):([0-9]{2}))"
@@ -53,6 +61,11 @@ class Info:
             raise MalformedData("info", "Version is empty or too long")
         if self.time is not None:
             parse_time(self.time)
+
+    @property
+    def known_time(self) -> str | None:
+        """The time, or None if it is missing or only stands for a missing one."""
+        return None if self.time in (ZERO_TIME, UNKNOWN_TIME) else self.time
 
 
 def parse_time(text: str) -> datetime:
@@ -128,14 +141,33 @@ def synthesize_info(module: ModuleVersion) -> Info:
     return Info(module.version, f"{time.isoformat()}Z")
 
 
-def placeholder_infos(module: ModuleVersion) -> tuple[bytes, bytes]:
-    """Return the `.info` without a time, as a node synthesizes it and as `go` then saves it."""
-    version = module.version.encode()  # A valid version needs no escaping.
-    return b'{"Version":"%s"}' % version, b'{"Version":"%s","Time":"0001-01-01T00:00:00Z"}' % version
+def info_for_go(module: ModuleVersion) -> bytes:
+    """Return the synthesized `.info` for a `go` command, which must always get a time."""
+    return format_info(Info(module.version, synthesize_info(module).time or UNKNOWN_TIME))
+
+
+def timeless_infos(module: ModuleVersion) -> tuple[bytes, bytes]:
+    """Return the `.info` without a time, as a node or a proxy sends it and as `go` then saves it."""
+    return b'{"Version":"%s"}' % module.version.encode(), _with_time(module, ZERO_TIME)
+
+
+def placeholder_infos(module: ModuleVersion) -> tuple[bytes, ...]:
+    """Return every form that a placeholder can have."""
+    return *timeless_infos(module), _with_time(module, UNKNOWN_TIME)
+
+
+def _with_time(module: ModuleVersion, time: str) -> bytes:
+    return f'{{"Version":"{module.version}","Time":"{time}"}}'.encode()  # A valid version needs no escaping.
 
 
 def is_placeholder_info(module: ModuleVersion, data: bytes) -> bool:
     return data in placeholder_infos(module)
+
+
+def placeholder_version(data: bytes) -> str | None:
+    """Return the version if `data` is a placeholder with UNKNOWN_TIME, and None for any other bytes."""
+    found = _DATED_PLACEHOLDER.fullmatch(data)
+    return None if found is None else found[1].decode()
 
 
 def version_and_time(info: Info) -> Info:
@@ -150,7 +182,7 @@ def version_and_time(info: Info) -> Info:
             raise MalformedData("info", str(error)) from error
         if parse_time(info.time) != version_time:
             raise MalformedData("info", f"Time {info.time} does not match {printable(info.version)}")
-    return Info(info.version, info.time)
+    return Info(info.version, info.known_time)
 
 
 def shared_info(data: bytes, *, with_origin: bool) -> bytes:

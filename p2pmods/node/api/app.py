@@ -19,7 +19,7 @@ from p2pmods.go.gomod.module import FileKind
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.node.api.authentication import CONTAINER, sent_secret
 from p2pmods.node.api.dashboard import STATIC_FILES, static_response
-from p2pmods.node.api.module_proxy_responses import CACHE_ONE_MINUTE, NO_STORE, unshared
+from p2pmods.node.api.module_proxy_responses import CACHE_ONE_MINUTE, NO_STORE, adapted_to_client, unshared
 from p2pmods.node.api.prefix_searches import PrefixSearches, withhold_parent_probe
 from p2pmods.node.api.publishing import is_upload
 from p2pmods.node.api.routes import (
@@ -166,7 +166,7 @@ class App:
             return self._authenticator.refusal(
                 request.headers, request.client, is_tls=self._listener is Listener.HTTPS
             )
-        response = await self._proxy(request, access, path)
+        response = adapted_to_client(await self._proxy(request, access, path), request)
         # Only a public file is the same for every client of a server.
         is_shareable = access.token_name is None and response.header("etag") is not None
         return unshared(response) if access.is_remote and not is_shareable else response

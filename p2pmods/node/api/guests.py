@@ -20,13 +20,13 @@ from p2pmods.base.httpd.message import FileBody, Response, text
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.builds.sessions.go_sessions import may_be_go
 from p2pmods.go.gocmd.toolchain_selection import toolchain_name
-from p2pmods.go.gomod.info import format_info, synthesize_info
+from p2pmods.go.gomod.info import info_for_go
 from p2pmods.go.gomod.modfile import parse_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import TOOLCHAIN_PATH, is_toolchain
 from p2pmods.node.api.authentication import ANONYMOUS
 from p2pmods.node.api.guest_activity import GuestActivity
-from p2pmods.node.api.module_proxy_responses import NO_STORE
+from p2pmods.node.api.module_proxy_responses import NO_STORE, adapted_to_client
 from p2pmods.node.api.routes import (
     BadRoute,
     FileRoute,
@@ -94,6 +94,7 @@ class Guests:
         self.activity.record_result(route, is_missing=is_missing)
         if is_found and isinstance(route, FileRoute) and request.method == "GET":
             self._record_file(request.client, route.key, response)
+        response = adapted_to_client(response, request)
         return response if is_found else _not_found()
 
     async def toolchains(self) -> list[str]:
@@ -118,7 +119,7 @@ class Guests:
         with offline_command(is_offline=True):
             response = await respond(cached_only=True)
         if response.status != HTTPStatus.OK and isinstance(route, FileRoute) and await self._is_implied(route.key):
-            info = format_info(synthesize_info(route.key.module))
+            info = info_for_go(route.key.module)
             response = Response(HTTPStatus.OK, [("Content-Type", "application/json"), NO_STORE], info)
         return response, False
 

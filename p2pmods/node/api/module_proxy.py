@@ -13,7 +13,8 @@ from p2pmods.base.concurrency.backoff import FailureLog
 from p2pmods.base.concurrency.request_context import is_for_guest
 from p2pmods.base.errors import HashMismatch, Refused, StoreChanged, StoreError, Unavailable, ZipRefused
 from p2pmods.base.httpd.message import prerender
-from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.go.gomod.info import placeholder_version
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node.api.module_proxy_responses import (
     Circumstances,
     explain_failure,
@@ -237,6 +238,7 @@ class ModuleProxyApi:
                     path, query, cached_only=cached_only, for_go=is_go, upgrades=access.upgrades
                 )
                 self._record_listing(access.session, query_name(path, query), replace(listing, withheld=""))
+                self._record_placeholder(path, listing.body, access)
                 return listing_response(listing, "application/json")
 
     async def _list(self, path: str, access: Access, *, cached_only: bool) -> VersionResponse:
@@ -288,6 +290,8 @@ class ModuleProxyApi:
     ) -> None:
         session = access.session
         self._failures.record_success(str(result.key))
+        if result.is_placeholder:
+            self._record_placeholder(result.key.module.path, result.body or b"", access)
         credited = result if cached_only else self._record_use(result, access)
         if session is not None:
             session.stats.record(credited, pinned=pinned)
@@ -302,6 +306,14 @@ class ModuleProxyApi:
         self._audit(result, access)
         if not cached_only:
             self._check_tag(result, access)
+
+    def _record_placeholder(self, path: str, info: bytes, access: Access) -> None:
+        """Report the response if it is a placeholder. `go` saves the answer to a query under its version too."""
+        version = placeholder_version(info)
+        if version is not None and (access.is_container or not access.is_remote):
+            key = FileKey(ModuleVersion(path, version), FileKind.INFO)
+            client_env = None if access.session is None else access.session.client_env
+            self._used_files.on_placeholder.notify(key, None if client_env is None else client_env.environ)
 
     def _may_be_verified(self, path: str) -> bool:
         """Return false for a team's private module. Any other path may be private only while one command runs."""

@@ -6,14 +6,16 @@ import io
 import json
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from p2pmods.base.httpd.message import FileBody, Response, text
+from p2pmods.base.httpd.message import FileBody, Request, Response, text
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.builds.sessions.go_sessions import obstacle_advice
+from p2pmods.go.gomod.info import Info, format_info, placeholder_version
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.proxy.fetch.old_answers import AccessLost
 from p2pmods.proxy.fetch.probe_failure_filter import may_be_probe
 from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
 from p2pmods.sources.upstream.errors import AccessDenied, UpstreamFailed, WrongMajorVersion
+from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
     from p2pmods.builds.sessions.session import Access
@@ -48,6 +50,19 @@ def listing_response(listing: VersionResponse, content_type: str) -> Response:
     """Return a 200 response with a version list or the result of a query such as `@latest`."""
     headers = [("Content-Type", content_type), CACHE_ONE_MINUTE, (SOURCE_HEADER, listing.source.value)]
     return Response(200, headers, listing.body)
+
+
+def adapted_to_client(response: Response, request: Request) -> Response:
+    """Remove the time of a placeholder if the client is a node, because an earlier release would believe it.
+
+    Its cooldown would then let any version pass. A current node recognizes the placeholder by the headers.
+    """
+    if request.headers.get("user-agent") != "p2pmods" or not isinstance(response.body, bytes):
+        return response
+    if (version := placeholder_version(response.body)) is None:
+        return response
+    headers = [("Content-Type", "application/json"), NO_STORE, (SOURCE_HEADER, SourceKind.STORE.value)]
+    return Response(200, headers, format_info(Info(version)))
 
 
 def json_response(value: object) -> Response:

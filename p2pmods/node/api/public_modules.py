@@ -42,7 +42,7 @@ from p2pmods.base.errors import (
     Unavailable,
 )
 from p2pmods.base.httpd.message import Response, text
-from p2pmods.go.gomod.info import format_info, parse_info, synthesize_info
+from p2pmods.go.gomod.info import info_for_go, parse_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import module_path_prefixes
 from p2pmods.go.gomod.version_list import format_list, latest, parse_list, sort_versions
@@ -233,7 +233,7 @@ class PublicModulesApi:
         if isinstance(route, ListRoute):
             body, content_type = format_list(versions), "text/plain; charset=utf-8"
         else:
-            body, content_type = format_info(synthesize_info(ModuleVersion(route.path, newest))), "application/json"
+            body, content_type = info_for_go(ModuleVersion(route.path, newest)), "application/json"
         return listing_response(VersionResponse(body, SourceKind.STORE), content_type)
 
     async def _versions(self, route: ListRoute | QueryRoute, access: Access, cached_only: bool) -> Response:

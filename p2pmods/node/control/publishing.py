@@ -23,7 +23,7 @@ from p2pmods.base.errors import (
 )
 from p2pmods.config.policy.marks import MarkState, VersionRefused
 from p2pmods.go.gomod.h1 import hash_go_mod
-from p2pmods.go.gomod.info import Info, format_info, synthesize_info
+from p2pmods.go.gomod.info import Info, format_info, info_for_go, synthesize_info
 from p2pmods.go.gomod.modfile import parse_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import is_toolchain
@@ -125,8 +125,9 @@ class Publisher:
 
         Unlike a new version, it may lack a go.mod file or be `+incompatible`. Raises like `publish`.
         """
+        info_text = info_for_go(module) if info.known_time is None else format_info(info)
         checked_files = await trio.to_thread.run_sync(
-            _check_adopted, module, content, mod, format_info(info), limiter=self._single_thread
+            _check_adopted, module, content, mod, info_text, limiter=self._single_thread
         )
         return await self._store_version(checked_files, content, origin)
 

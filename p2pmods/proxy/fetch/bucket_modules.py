@@ -227,7 +227,7 @@ class BucketModules:
 
 def trim_info(data: bytes) -> bytes:
     """Return the shared part of an `.info` file. Raises MalformedData and PlaceholderInfo."""
-    if parse_info(data).time is None:
+    if parse_info(data).known_time is None:
         raise PlaceholderInfo(BUCKET, "has only a placeholder")
     return shared_info(data, with_origin=True)
 

@@ -399,7 +399,7 @@ class Fetcher:
         return replace(request, privacy=request.privacy.following(later, self._upstream.steps))
 
     async def _can_synthesize(self, request: FetchRequest, verdict: FailureVerdict) -> bool:
-        """Return whether an `.info` file without a time may stand in for the real one.
+        """Return whether a placeholder may stand in for the real `.info` file.
 
         `go list -m all` requests one for hundreds of versions that go.sum omits. None has to be downloaded for an
         outage, because the command needs nothing from it but the version.

@@ -264,6 +264,8 @@ class Search:
         key, h1 = self._key, self._h1
         try:
             found = await fetch(self.request, contest.received)
+            if found is not None and found.is_placeholder and h1 is None and self.upstream_error is None:
+                return None  # The version is not in go.sum, so it may be an upgrade, which depends on the real time.
             if found is None and key.kind is FileKind.INFO and h1 is not None:
                 # No manifest covers this version. If there is a copy of its go.mod here or on a teammate, use a
                 # teammate's `.info` file, so that `go` does not wait for a Git host that may be down. Without one,
@@ -471,7 +473,9 @@ class Search:
 
     async def _metadata_from_home(self, peers: PeerFetcher, contest: Contest) -> SourceOutcome:
         has_upstream = self._sources.upstream.state in (UpstreamState.UP, UpstreamState.UNKNOWN)
-        return await _from_peers(peers.metadata(self._key, contest, has_upstream=has_upstream))
+        outcome = await _from_peers(peers.metadata(self._key, contest, has_upstream=has_upstream))
+        is_placeholder = isinstance(outcome, FetchResult) and outcome.is_placeholder
+        return None if is_placeholder and has_upstream else outcome
 
     async def _hedge(
         self, contest: Contest, download: Callable[[Spool | None], Awaitable[SourceOutcome]]

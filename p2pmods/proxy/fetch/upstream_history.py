@@ -194,5 +194,5 @@ class UpstreamHistory:
             return False
         with suppress(FetchFailed, MalformedData), working_for(FetchPurpose.UNSOLICITED):
             info = parse_info(await self._fetcher.read(module, FileKind.INFO, cached_only=cached_only))
-            return info.origin is None and info != synthesize_info(module)
+            return info.origin is None and info.known_time != synthesize_info(module).time
         return False

@@ -235,7 +235,7 @@ class Cooldown:
         """Return the day in the version's `.info` file, or None if it is unavailable or has no time."""
         if module not in self._info_days:
             try:
-                time = parse_info(await self._read_info(module)).time
+                time = parse_info(await self._read_info(module)).known_time
             except (FetchFailed, StoreError, MalformedData):
                 return None
             if time is None:

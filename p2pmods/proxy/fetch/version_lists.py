@@ -45,7 +45,7 @@ from p2pmods.base.errors import (
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.policy.marks import Mark, MarkState
 from p2pmods.go.gocmd.upgrades import NO_UPGRADES, Upgrades
-from p2pmods.go.gomod.info import format_info, parse_info, synthesize_info
+from p2pmods.go.gomod.info import info_for_go, parse_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import module_path_prefixes
 from p2pmods.go.gomod.semver import is_pseudo_version
@@ -663,7 +663,7 @@ class VersionLists:
             await team.copy_info(mesh, module)
         with suppress(FetchFailed):
             return await self._fetcher.read(module, FileKind.INFO, cached_only=True)
-        return format_info(synthesize_info(module))
+        return info_for_go(module)
 
     async def _find_known(self, path: str, remote: Collection[str]) -> _Known:
         """Return the versions that an offline list would have, given those that other machines have."""
@@ -722,7 +722,7 @@ class VersionLists:
         if version not in known.available:
             hint = f"{query} last resolved to {version}, which is not cached"
             raise FetchFailed(request_name(path, query_key), _missing_newest_verdict(tried), tried, hint)
-        body = format_info(synthesize_info(ModuleVersion(path, version))) if saved is None else saved
+        body = info_for_go(ModuleVersion(path, version)) if saved is None else saved
         return VersionResponse(body, SourceKind.STORE)
 
 

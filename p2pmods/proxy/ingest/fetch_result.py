@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import NotFound, P2pmodsError, Refused, SourceError, Unavailable, printable
 from p2pmods.base.suggested_commands import suggest as command_hint
-from p2pmods.go.gomod.info import format_info, synthesize_info
+from p2pmods.go.gomod.info import info_for_go, placeholder_version
 from p2pmods.sources.upstream.errors import NotOnAnyProxy
 from p2pmods.store.trust.evidence import SourceKind
 
@@ -49,6 +49,11 @@ class FetchResult:
     provider: str = ""
     # Set if the zip came by delta download. It applies to this request only if `source` is the upstream.
     delta: Delta | None = None
+
+    @property
+    def is_placeholder(self) -> bool:
+        """Whether this is an `.info` file whose time is made up."""
+        return self.h1 is None and placeholder_version(self.body or b"") is not None
 
 
 class NotInModuleCache(NotFound):
@@ -145,6 +150,6 @@ def failure_verdict(errors: Sequence[SourceError]) -> FailureVerdict:
 
 def synthesized_info(key: FileKey) -> FetchResult:
     """Return an `.info` file generated from the version alone. It is never stored."""
-    body = format_info(synthesize_info(key.module))
+    body = info_for_go(key.module)
     digest = hashlib.sha256(body).hexdigest()
     return FetchResult(key, SourceKind.STORE, len(body), digest, None, False, False, body, None)

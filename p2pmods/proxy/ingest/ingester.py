@@ -49,7 +49,7 @@ from p2pmods.base.errors import (
 )
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.config.policy.marks import VersionRefused
-from p2pmods.go.gomod.info import is_placeholder_info, shared_info
+from p2pmods.go.gomod.info import shared_info
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.proxy.alarms.raising import Alarms, ChecksumMismatch
@@ -70,6 +70,7 @@ from p2pmods.store.trust.file_verification import (
     check_mod,
     check_zip,
 )
+from p2pmods.store.trust.placeholders import is_placeholder
 
 if TYPE_CHECKING:
     from p2pmods.mesh.membership.bans import PeerBans
@@ -128,9 +129,10 @@ class Ingester:
 
     async def ingest_metadata(self, key: FileKey, data: bytes, source: Source, h1: str | None = None) -> FetchResult:
         """Verify and store an `.info` or `.mod`. `h1` is its hash in the requesting command's go.sum, if known."""
-        if key.kind is FileKind.INFO and source.kind is SourceKind.PEER and is_placeholder_info(key.module, data):
+        checked = self._check_metadata(key, data, source)
+        if is_placeholder(key, checked.sha256, source.kind):
             return synthesized_info(key)  # Storing it would keep the node from ever getting the real time.
-        return await self.ingest_checked(self._check_metadata(key, data, source), data, source, h1)
+        return await self.ingest_checked(checked, data, source, h1)
 
     async def ingest_zip(
         self, key: FileKey, content: TempFile | bytes, source: Source, h1: str | None = None
@@ -241,6 +243,8 @@ class Ingester:
 
         Raises StoreChanged if the file has changed since it was looked up, and StoreError if it cannot be read.
         """
+        if is_placeholder(stored.key, stored.sha256, stored.source.kind):
+            return synthesized_info(stored.key)
         body, opener = None, None
         if stored.key.kind is not FileKind.ZIP and stored.size <= MAX_IN_MEMORY_METADATA:
             body = self._store.read_file(stored)

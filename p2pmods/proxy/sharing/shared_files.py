@@ -14,7 +14,7 @@ import trio
 
 from p2pmods.base.errors import MalformedData, SourceError, StoreError, SumdbError
 from p2pmods.config.settings.network_policy import Purpose
-from p2pmods.go.gomod.info import parse_info, shared_info
+from p2pmods.go.gomod.info import info_for_go, parse_info, shared_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.version_list import sort_versions
 from p2pmods.mesh.transfer.sender import OpenFile
@@ -150,7 +150,7 @@ class SharedFiles:
         info = b""
         with suppress(FetchFailed, StoreError, MalformedData):
             data = await self._fetcher.read(module, FileKind.INFO, cached_only=True)
-            if data != synthesized_info(module):
+            if data not in (info_for_go(module), synthesized_info(module)):
                 info = shared_info(data, with_origin=True)
         return info
 

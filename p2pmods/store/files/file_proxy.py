@@ -16,7 +16,7 @@ from __future__ import annotations
 import hashlib
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.go.gomod.info import format_info, synthesize_info
+from p2pmods.go.gomod.info import format_info, info_for_go, synthesize_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.semver import is_pseudo_version
 from p2pmods.go.gomod.version_list import format_list, latest, sort_versions
@@ -37,7 +37,7 @@ MAX_RELISTED_VERSIONS: Final = 500  # A module with more is not listed again for
 
 
 def synthesized_info(module: ModuleVersion) -> bytes:
-    """Return the contents of the synthesized `.info` for `module`."""
+    """Return the synthesized `.info` for another node. A `go` command gets `info_for_go` instead."""
     return format_info(synthesize_info(module))
 
 
@@ -97,7 +97,7 @@ class FileProxy:
         return complete
 
     def _synthesize(self, module: ModuleVersion) -> None:
-        key, data = FileKey(module, FileKind.INFO), synthesized_info(module)
+        key, data = FileKey(module, FileKind.INFO), info_for_go(module)
         target = self._layout.file(key)
         fs.write_atomic(target, data, scratch=self._layout.tmp, is_synced=False)
         self._rows.put(synthesized_row(key, self._layout, data, self._clock(), target.lstat()))

@@ -176,6 +176,7 @@ async def test_a_version_that_go_has_fetched_gets_no_placeholder(world, cluster,
     fill_module_cache(world, cache.directory, world.publish(LIB, recorded=False))
     info = cache.find(FileKey(LIB, FileKind.INFO))
     info.unlink()
+    world.upstream.remove(LIB)
     node = await start(cluster, "ann", module_cache=str(cache.directory))
     await add_project(world, node, LIB, mode=via_git(cache))
     await wait_until(lambda: has(node, LIB))

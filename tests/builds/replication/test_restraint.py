@@ -140,7 +140,7 @@ async def test_returning_teammate_that_does_not_answer_at_first_is_asked_again(w
     ann = await start(cluster, "ann", offline=True, replicate="own")
     attempted = record_ended(monkeypatch, ann.node.fetcher, "get")
     await add_project(world, ann, LIB)
-    await wait_until(lambda: len(attempted) == 4)
+    await wait_until(lambda: len(attempted) == 6)  # two attempts at each of its files
     await ann.control("POST", "pause", {"paused": True})
     bob = await start(cluster, "bob", ann)
     assert await fetch_statuses(bob) == {200}

@@ -239,7 +239,7 @@ async def test_missing_info_is_synthesized_for_a_cached_module_and_not_stored(wo
     async with world.node("other") as node:
         await node.file(WIDGET, "mod")
         response = await node.file(WIDGET, "info")
-        assert response.json() == {"Version": "v1.0.0"}
+        assert response.json() == {"Version": "v1.0.0", "Time": "0001-01-01T00:00:01Z"}
         why = await node.why(WIDGET)
         assert [file["name"] for file in why["files"]] == ["mod"]
 

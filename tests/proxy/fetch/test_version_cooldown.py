@@ -97,7 +97,13 @@ async def test_info_time_is_used_until_a_tree_head_is_old_enough(world: World) -
 
 @pytest.mark.parametrize(
     ("time", "expected"),
-    [("1970-01-01T00:00:00Z", "v1.0.0 v1.1.0"), ("2999-01-01T00:00:00Z", "v1.0.0"), (None, "v1.0.0")],
+    [
+        ("1970-01-01T00:00:00Z", "v1.0.0 v1.1.0"),
+        ("2999-01-01T00:00:00Z", "v1.0.0"),
+        (None, "v1.0.0"),
+        ("0001-01-01T00:00:00Z", "v1.0.0"),
+        ("0001-01-01T00:00:01Z", "v1.0.0"),
+    ],
 )
 async def test_future_or_missing_time_counts_as_young(world: World, time: str | None, expected: str) -> None:
     publish(world, "v1.0.0", "v1.1.0")

@@ -175,9 +175,9 @@ async def test_a_placeholder_info_is_used_only_if_the_upstream_has_none(world, b
     await fill(bucket, world)
     await bucket.put(INFO.url_path, b'{"Version":"v1.0.0"}')
     async with world.node("online", bucket=bucket.url) as client:
-        assert "Time" in (await client.get(INFO)).json()
+        assert (await client.get(INFO)).json()["Time"] > "2000"
     async with world.node("offline", bucket=bucket.url, offline=True) as client:
-        assert (await client.get(INFO)).json() == {"Version": "v1.0.0"}
+        assert (await client.get(INFO)).json() == {"Version": "v1.0.0", "Time": "0001-01-01T00:00:01Z"}
 
 
 async def test_lists_include_the_verifiable_versions_that_are_only_in_the_bucket(world, bucket):

@@ -29,7 +29,7 @@ from p2pmods.cli.terminal.module_counts import count_parts, count_text, join_wit
 from p2pmods.cli.terminal.output import echo, first_few, size, warn, with_retry_hint
 from p2pmods.cli.terminal.progress import progress, waiting
 from p2pmods.go.gocmd import guest_line
-from p2pmods.go.gomod.info import parse_info
+from p2pmods.go.gomod.info import MAX_INFO, is_placeholder_info, parse_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.go.gomod.version_query import is_list_query
@@ -220,6 +220,14 @@ def _tree_size(tree: ProxyTree, verifier: Verifier) -> int:
         return 0
 
 
+def _would_lose_time(tree: ProxyTree, files: SessionFiles, key: FileKey) -> bool:
+    """Return whether the node has only a placeholder for a real `.info` in the directory. Raises NotServed."""
+    with suppress(MalformedData):
+        if key.kind is FileKind.INFO and parse_info(tree.read(key.url_path, MAX_INFO)).known_time is not None:
+            return is_placeholder_info(key.module, files.read(key.url_path))
+    return False
+
+
 def _write_files(
     tree: ProxyTree, files: SessionFiles, keys: Sequence[FileKey]
 ) -> tuple[dict[str, str], set[ModuleVersion]]:
@@ -229,7 +237,7 @@ def _write_files(
     with progress("exporting", keys) as step:
         for key in keys:
             try:
-                if not tree.has(key.url_path, files.stream(key.url_path)):
+                if not tree.has(key.url_path, files.stream(key.url_path)) and not _would_lose_time(tree, files, key):
                     tree.write(key.url_path, files.stream(key.url_path))
                     written.add(key.module)
             except NotServed as error:

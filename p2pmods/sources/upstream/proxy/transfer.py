@@ -7,7 +7,7 @@ import zlib
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import MalformedData
-from p2pmods.go.gomod.info import parse_info
+from p2pmods.go.gomod.info import UNKNOWN_TIME, Info, format_info, parse_info
 from p2pmods.sources.upstream.errors import Unresponsive, UpstreamFailed, UpstreamRefused, UpstreamUnavailable
 from p2pmods.sources.upstream.limits import ResourceKind
 from p2pmods.sources.upstream.proxy.response_classification import ResponseHead, Retryable, check_body_start
@@ -53,6 +53,7 @@ class Transfer:
         self._validator: str | None = None
         self._gunzip: Gunzip | None = None
         self._has_ranges = False
+        self._may_be_placeholder = False
 
     @property
     def is_cheap_to_resume(self) -> bool:
@@ -111,6 +112,7 @@ class Transfer:
             self._total_size = head.length
             self._validator = validator_of(head)
         self._has_ranges = head.has_ranges
+        self._may_be_placeholder = _is_provisional(head)
         if (self._total_size or 0) > self._kind.max_size:
             raise self._too_large(self._total_size)
         self._listener.on_response(self._total_size)
@@ -165,9 +167,12 @@ class Transfer:
             raise UpstreamUnavailable(self.source, "invalid response: not a zip file", status=200)
         if self._kind is ResourceKind.INFO:
             try:
-                parse_info(bytes(self._body_start))
+                info = parse_info(bytes(self._body_start))
             except MalformedData as error:
                 raise UpstreamUnavailable(self.source, f"invalid response: {error}", status=200) from error
+            if self._may_be_placeholder and info.time is None:
+                self._sink.restart()
+                self._sink.write(format_info(Info(info.version, UNKNOWN_TIME)))
 
     def _wrong_length(self, size: int) -> Retryable:
         return Retryable(
@@ -183,6 +188,11 @@ class Transfer:
         reason = f"{self._kind.value[0]} file{actual} exceeds the limit of {self._kind.max_size} bytes"
         error_type = UpstreamRefused if self._kind in (ResourceKind.ZIP, ResourceKind.MOD) else UpstreamUnavailable
         return error_type(self.source, reason, status=200)
+
+
+def _is_provisional(head: ResponseHead) -> bool:
+    """Return whether the upstream is a node, and has answered with something other than a file from its sources."""
+    return head.headers.get("p2pmods-source") == "store" and "immutable" not in head.headers.get("cache-control", "")
 
 
 def content_range(head: ResponseHead) -> tuple[int, int, int]:

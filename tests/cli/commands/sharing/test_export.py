@@ -299,5 +299,21 @@ async def test_unplugged_drive_ends_the_import_and_keeps_imported_files(
     assert held["modules"] == 1
 
 
+@pytest.mark.parametrize("earlier", [None, {}, {"Time": "2020-01-01T00:00:00Z"}])
+async def test_unknown_time_is_exported_as_an_early_one_and_replaces_no_real_one(
+    sandbox: Sandbox, drive: Path, earlier: dict[str, str] | None
+) -> None:
+    name = FileKey(GREET, FileKind.INFO).url_path
+    assert (await sandbox.p2pmods("get", ".", cwd=sandbox.project(GREET))).status == 0
+    del sandbox.upstream.files[f"/{name}"]
+    for cached in list(sandbox.home.rglob(f"{GREET.version}.info")):
+        cached.unlink()
+    if earlier is not None:
+        (drive / name).parent.mkdir(parents=True)
+        (drive / name).write_text(json.dumps({"Version": GREET.version, **earlier}))
+    assert (await sandbox.p2pmods("export", drive, cwd=sandbox.project(GREET))).status == 0
+    assert json.loads((drive / name).read_text())["Time"] == (earlier or {}).get("Time", "0001-01-01T00:00:01Z")
+
+
 def test_manifest_is_stored_next_to_the_files_of_its_version() -> None:
     assert manifest_name(COLOR) == "example.com/!colour/v2/@v/v2.3.1.manifest"
