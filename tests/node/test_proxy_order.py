@@ -126,7 +126,7 @@ async def test_a_warm_module_is_verified_only_if_the_projects_proxy_lacks_it(wor
         await add_project(world, node, *modules, action="use", goproxy=f"{company.url},{node.node.url}")
         for module in modules:
             await wait_kept(node, module)
-        await node.wait_proven()
+        await node.control("POST", "prove", {"modules": list(map(str, modules))})
     assert [has_heard(world.upstream, module) for module in modules] == [False, is_reachable]
 
 

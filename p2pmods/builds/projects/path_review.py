@@ -31,7 +31,7 @@ from p2pmods.builds.projects.withheld_reasons import (
 )
 from p2pmods.config.values.private_lists import PrivateLists, narrow, orders_of
 from p2pmods.config.values.proxy_order import UPSTREAM, ProxyOrder
-from p2pmods.config.values.team_patterns import subtract_patterns
+from p2pmods.config.values.team_patterns import split_patterns, subtract_patterns
 from p2pmods.go.gocmd.build_scripts import scripted_patterns
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
@@ -144,7 +144,7 @@ class PathReview:
             return
         if self._privacy.has_earlier_proxy(private):  # That proxy may have served them.
             self._privacy.remember_unchecked(unexplained)
-        elif unexplained and not named:  # Patterns that match a dependency would evidently be the project's own.
+        elif unexplained and not _fits_project(private, named, unexplained):
             self._privacy.withhold(self._unknown(owned))
             paths -= owned
         self._privacy.assume_public(paths)
@@ -300,6 +300,15 @@ class PathReview:
 
     def _copies(self, projects: Iterable[KnownProject]) -> CachedCopies:
         return CachedCopies(caches_of(projects, self._default_cache))
+
+
+def _fits_project(private: Sequence[PrivateLists], named: set[str], unexplained: set[str]) -> bool:
+    """Return whether a command's patterns evidently leave out the `unexplained` paths on purpose.
+
+    They do if they have `named` another dependency, or if they single out other paths of the same owners.
+    """
+    patterns = [pattern for lists in private for pattern in split_patterns(lists.narrowed().no_sumdb)]
+    return bool(named) or set(map(owner_of, unexplained)) <= set(map(owner_of, patterns))
 
 
 def _narrowed(patterns: Iterable[str]) -> Patterns:

@@ -32,7 +32,7 @@ from p2pmods.base.concurrency.supervision import open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import StoreError
 from p2pmods.builds.projects.gaps import Progress
-from p2pmods.builds.projects.known_project import distinct
+from p2pmods.builds.projects.known_project import UNREAD, distinct
 from p2pmods.builds.projects.large_graphs import is_large
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.go.gomod.paths import is_toolchain
@@ -136,6 +136,7 @@ class Keeper:
         self._missing: dict[FileKey, _Missing] = {}  # the plan, with the most urgent file first
         self._planned_wishes: object = None
         self._planned_state: object = None
+        self._planned_withheld = 0
         self._queue: deque[FileKey] = deque()
         self._in_flight: dict[FileKey, _Missing] = {}
         self._download_ended = trio.lowlevel.ParkingLot()
@@ -179,7 +180,7 @@ class Keeper:
 
     def _needs_plan(self) -> bool:
         if self._in_flight:  # Each download changes the inventory.
-            return self._wishes() != self._planned_wishes
+            return self._wishes() != self._planned_wishes or self._privacy.withheld.version != self._planned_withheld
         return bool(self._arrived) or self._state() != self._planned_state
 
     async def _plan(self) -> None:
@@ -194,6 +195,7 @@ class Keeper:
         self._missing = await trio.to_thread.run_sync(self._find_missing)
         self._planned_wishes = wishes
         self._planned_state = state
+        self._planned_withheld = self._privacy.withheld.version
         unchanged = {key for key, item in self._missing.items() if item == before.get(key)}
         self._attempts = {key: tried for key, tried in self._attempts.items() if key in unchanged}
 
@@ -364,6 +366,8 @@ class Keeper:
             is_wanted = not need.name.endswith(".info") or self._can_fetch_info(need.path)
             is_wanted = is_wanted or self._privacy.is_withheld(need.path)
             decision = self._privacy.for_project(project.settings.private, need.path)
+            if decision.proxies and project.problem == UNREAD and self._privacy.is_withheld(need.path):
+                continue  # Linking it before its review would leave it unchecked for good.
             if is_wanted and decision.is_allowed and not self._inventory.is_refused(need.name):
                 allowed[need] = decision
         return allowed

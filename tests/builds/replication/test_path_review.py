@@ -131,10 +131,11 @@ async def test_download_confirms_only_settings_that_explain_the_cache(
 
 
 @pytest.mark.go
-async def test_download_with_the_projects_pattern_releases_the_owners_cached_module(world, cluster):
+@pytest.mark.parametrize("private", [[SECRET], []])
+async def test_download_with_the_projects_pattern_releases_the_owners_cached_module(world, cluster, private):
     node, cache = await start_warm(world, cluster, {})
     fill_module_cache(world, cache, SIBLING)
-    shop = write_files(project(world, [SECRET, SIBLING, world.publish()]), REMOTE)
+    shop = write_files(project(world, [*private, SIBLING, world.publish()]), REMOTE)
     await go(node, shop, "list -buildvcs=false -deps .", GOPRIVATE=SECRET.path)
     await wait_until(lambda: world.request_count(f"lookup/{SIBLING}"))
     assert world.request_count(SECRET.path) == 0

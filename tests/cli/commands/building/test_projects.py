@@ -195,6 +195,7 @@ async def test_teammate_builds_after_the_author_and_the_upstream_are_gone(machin
 
     project = sandbox.project(COLOR)
     imports = "".join(f'import _ "{module.path}"\n' for module in (COLOR, NEWER, SECRET))
+    await shell(ann, "go mod edit -module github.com/corp/app", project)
     await shell(ann, "go mod download", project)  # She has used this module since before p2pmods.
     command = (await ann.set_up("init", "office", "--private", SECRET.path)).splitlines()[-1]
     await bob.set_up("join", command)
