@@ -42,6 +42,7 @@ if TYPE_CHECKING:
 
 UPLINK_MBIT: Final = 100.0
 _ROLES: Final = ("developer", "teammate", "newcomer")
+_ANSWERS: Final = ("--yes", "--private-via=git")  # The setup of a user who answers yes at the terminal.
 _TYPING_DELAY: Final = 5.0  # Seconds from joining a team to the first build.
 # A node learns of a project that needs no download by seeing `go` compile there. This is a standard package.
 _STAND_IN_BUILD: Final = "go build -a unicode"
@@ -87,7 +88,7 @@ class _Office:
     def create_team(self) -> str:
         """Start both nodes, let the teammate build the private upgrades, and return the invite."""
         self.developer.p2pmods("on", "--yes")
-        invite = find_invite(self.developer.p2pmods("team", "create", TEAM, "--yes"))
+        invite = find_invite(self.developer.p2pmods("team", "create", TEAM, *_ANSWERS))
         project = self.teammate.directory / "service"
         write_teammates_project(project, self.scenario.clones)
         self.teammate.prepare([], self.scenario.gosumdb)
@@ -123,7 +124,7 @@ class _Office:
 
 
 def _join(laptop: DeveloperLaptop, invite: str) -> None:
-    laptop.p2pmods("join", invite, "--yes")
+    laptop.p2pmods("join", invite, *_ANSWERS)
     time.sleep(_TYPING_DELAY)
 
 

@@ -249,7 +249,7 @@ async def test_three_sides_on_generated_repositories(shared_path: Path) -> None:
     }
     assert {name: {side for side in failures if name in failures[side]} for name in expected} == expected, output
     assert "many: newcomer:" in failures["rival"]
-    assert "many: newcomer:" not in failures["p2pmods"], output
+    assert "many: newcomer:" not in failures["p2pmods"], output  # It may need the prefix.
     assert re.search("name a private module +0", output), output
     assert re.findall(r"(.*): steps that fail online", output) == ["many: install example.org/absent@v1.0.0"]
     assert "vendored: vendor" in failures["go"]
