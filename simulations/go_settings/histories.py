@@ -56,23 +56,20 @@ def generate(seed: int) -> list[str]:
     host = rng.choice(list(OWNERS))
     relation = rng.choice(["path", "remote", "remote", "both", "tool", "none", "none"])
     project = _project(rng, host, relation)
-    usual_place = rng.choice(["save", "hidden", *PLACES])
-    setup = [rng.choice(["on", "on", "on", "on-here"])]
-    for setting in _settings(rng, (*_PATTERNS, _WILDCARDS[host])):
-        place = usual_place if rng.random() < 0.7 else rng.choice(PLACES)
-        setup.append(f"{place} {setting}")
-    first_use = rng.choice([*["build"] * 5, "make", "make", "make-get", "make-run", "run-make"])
-    if (first_use == "build" and "vendored" not in project) or rng.random() < 0.3:
-        setup.append("fill")
-    if relation == "tool":
-        setup.append("tool")
-    rng.shuffle(setup)
+    patterns = (*_PATTERNS, _WILDCARDS[host])
+    tools = ["tool"] if relation == "tool" else []
+    if seed % 3 == 0:  # Chance alone would rarely leave the node with nothing but the project's files.
+        place = rng.choice(["variable", "nested", "hidden"]) if relation == "none" else "hidden"
+        setup = [f"{place} {setting}" for setting in _usual_settings(rng, patterns)]
+        setup += [*tools, "fill", "on", "build", "fetch +public private"]
+    else:
+        setup = _shuffled_setup(rng, patterns, tools, is_vendored="vendored" in project)
     later = [step for episode in rng.sample(_EPISODES, rng.randint(1, 3)) for step in episode]
     if any(step.startswith("hidden") for step in setup):  # These two commands declare that their settings are real.
         later = [f"make-{step}" if step in ("get", "add") else step for step in later]
     clone = rng.choice(["clone public private", "clone public private opened"])
     last_fetch = "fetch +public public private opened" + (" +opened" if "opened" in clone else "")
-    history = [project, clone, *setup, first_use, *later]
+    history = [project, clone, *setup, *later]
     if "build" not in history:  # The node may miss a short build that downloads nothing.
         history.append("build")
     history += [last_fetch, "merge"] if "vendored" in project else [last_fetch]
@@ -93,11 +90,32 @@ def _project(rng: random.Random, host: str, relation: str) -> str:
     return " ".join(words)
 
 
+def _shuffled_setup(
+    rng: random.Random, patterns: tuple[str, ...], tools: list[str], *, is_vendored: bool
+) -> list[str]:
+    """Return the steps up to the project's first use."""
+    usual_place = rng.choice(["save", "hidden", *PLACES])
+    setup = [rng.choice(["on", "on", "on", "on-here"])]
+    for setting in _settings(rng, patterns):
+        place = usual_place if rng.random() < 0.7 else rng.choice(PLACES)
+        setup.append(f"{place} {setting}")
+    first_use = rng.choice([*["build"] * 5, "make", "make", "make-get", "make-run", "run-make"])
+    if (first_use == "build" and not is_vendored) or rng.random() < 0.3:
+        setup.append("fill")
+    setup += tools
+    rng.shuffle(setup)
+    return [*setup, first_use]
+
+
+def _usual_settings(rng: random.Random, patterns: tuple[str, ...]) -> list[str]:
+    pattern = rng.choice(patterns)
+    return rng.choice([[f"GOPRIVATE={pattern}"], ["GOPROXY=COMPANY,CURRENT", f"GONOSUMDB={pattern}"]])
+
+
 def _settings(rng: random.Random, patterns: tuple[str, ...]) -> list[str]:
     """Return assignments. A variable may occur twice, so that one place overrides or extends another."""
     if rng.random() < 0.5:  # Most companies use Git or one proxy, and arbitrary settings often bypass the node.
-        pattern = rng.choice(patterns)
-        return rng.choice([[f"GOPRIVATE={pattern}"], ["GOPROXY=COMPANY,CURRENT", f"GONOSUMDB={pattern}"]])
+        return _usual_settings(rng, patterns)
     settings = [f"GOPROXY={_goproxy(rng)}" for _ in range(rng.choice([0, 1, 1, 1, 1, 2]))]
     settings.append(f"{rng.choice(['GOPRIVATE', 'GONOSUMDB'])}={rng.choice(patterns)}")
     for name, chance in ("GOPRIVATE", 0.15), ("GONOPROXY", 0.3), ("GONOSUMDB", 0.15):
