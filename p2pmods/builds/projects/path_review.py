@@ -5,7 +5,7 @@ patterns. Withholding every path would leave the project unprotected in an outag
 `Reason`, and only while `PublicPaths` has no evidence that it is public.
 
 A download, `p2pmods get` or `p2pmods projects add` *confirms* a repository's settings, which ends most reasons. Even
-a download may lack the patterns, though, if another shell has already fetched the private modules. The owner's paths
+a download may lack the patterns, though, if another shell has already fetched the private modules. An owner's paths
 therefore stay withheld while one of them is *unexplained*, which means that it came to this machine without the node.
 """
 
@@ -144,9 +144,13 @@ class PathReview:
             return
         if self._privacy.has_earlier_proxy(private):  # That proxy may have served them.
             self._privacy.remember_unchecked(unexplained)
-        elif unexplained and not _fits_project(private, named, unexplained):
-            self._privacy.withhold(self._unknown(owned))
-            paths -= owned
+        else:
+            # If the command takes some of an owner's modules from Git, it leaves the others to proxies on purpose.
+            from_git = [pattern for lists in private for pattern in split_patterns(lists.narrowed().no_proxy)]
+            unexplained -= _with_owners_of(from_git, unexplained)
+            withheld = _with_owners_of(unexplained, owned)
+            self._privacy.withhold(self._unknown(withheld))
+            paths -= withheld
         self._privacy.assume_public(paths)
         if known is not None:
             self._confirm(known, private, private)
@@ -194,9 +198,7 @@ class PathReview:
             extends_upstream = UPSTREAM in self._privacy.project_proxies(known.settings.private)
             if self._privacy.is_exported(goproxy) and not extends_upstream:  # It replaces its earlier value.
                 private = self._privacy.with_lasting_order(private)
-            # A clone that no pattern explains shows that these are not the real settings.
-            if not cloned:
-                self._confirm(known, known.settings.private, private)
+            self._confirm(known, known.settings.private, private)
 
     def _confirm(
         self, known: KnownProject, patterns: Sequence[PrivateLists], command: Sequence[PrivateLists]
@@ -270,7 +272,8 @@ class PathReview:
             self._privacy.assume_public(remaining.keys() - firm.keys())  # The user overrules other projects too.
             return firm
         vendored = {need.path for project in projects if project.hints.is_vendored for need in project.listed}
-        return remaining if self._unexplained(set(remaining), copies, vendored) else firm
+        unexplained = self._unexplained(set(remaining), copies, vendored)
+        return firm | {path: remaining[path] for path in _with_owners_of(unexplained, remaining)}
 
     def _keep_direct_unchecked(self, paths: set[str]) -> None:
         """Require evidence for the lookup of a path that only GONOPROXY matches. A Makefile may add GONOSUMDB."""
@@ -302,13 +305,10 @@ class PathReview:
         return CachedCopies(caches_of(projects, self._default_cache))
 
 
-def _fits_project(private: Sequence[PrivateLists], named: set[str], unexplained: set[str]) -> bool:
-    """Return whether a command's patterns evidently leave out the `unexplained` paths on purpose.
-
-    They do if they have `named` another dependency, or if they single out other paths of the same owners.
-    """
-    patterns = [pattern for lists in private for pattern in split_patterns(lists.narrowed().no_sumdb)]
-    return bool(named) or set(map(owner_of, unexplained)) <= set(map(owner_of, patterns))
+def _with_owners_of(examples: Iterable[str], paths: Iterable[str]) -> set[str]:
+    """Return the `paths` that have the same owner as one of the `examples`, which are paths or patterns."""
+    owners = set(map(owner_of, examples))
+    return {path for path in paths if owner_of(path) in owners}
 
 
 def _narrowed(patterns: Iterable[str]) -> Patterns:

@@ -49,6 +49,7 @@ def _paths_in(lists: Iterable[Sequence[Need]]) -> set[str]:
 def owners_of(repository: Sequence[KnownProject]) -> set[str]:
     """Return the owners of a repository's projects, and of its modules that nobody has built here."""
     modules = set[str]().union(*{paths for project in repository for paths in project.committed.modules.values()})
+    modules.update(*(project.location.modules for project in repository))  # An earlier release saved no owners.
     return set(map(owner_of, modules)).union(*(project.hints.owners for project in repository))
 
 

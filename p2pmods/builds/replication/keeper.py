@@ -176,7 +176,7 @@ class Keeper:
         if not self._privacy.may_ask_proxy(key.module.path):
             return Progress.PRIVATE
         has_failed = key in self._attempts and key not in self._arrived
-        return Progress.FAILED if has_failed else Progress.FETCHING
+        return Progress.FAILED if has_failed or not self._was_online else Progress.FETCHING
 
     def _needs_plan(self) -> bool:
         if self._in_flight:  # Each download changes the inventory.

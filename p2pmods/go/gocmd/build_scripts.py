@@ -27,17 +27,33 @@ MAX_FILES: Final = 1000
 MAX_PATTERNS: Final = 1000
 MAX_EXPANDED_SIZE: Final = 1 << 20  # Characters. Variables can refer to each other in exponentially many ways.
 MAX_DEPTH: Final = 20  # of variables within variables
-_SCRIPT_DIRECTORIES: Final = ("build", "hack", "make", "scripts", ".github/workflows")
+_SCRIPT_DIRECTORIES: Final = (
+    "build",
+    "ci",
+    "hack",
+    "make",
+    "scripts",
+    "scripts/ci",
+    ".circleci",
+    ".github/workflows",
+)
+_WORKFLOW_DIRECTORIES: Final = (".circleci", "workflows")
 SCRIPT_NAMES: Final = re.compile(
     r"(?i)(GNU)?makefile(\.\w+)?|justfile|taskfile\.ya?ml|\.?mise\.toml|go\.env|\.envrc|.+\.mk"
 )
-_OTHER_NAMES: Final = re.compile(r"(?i)\.env|dockerfile|.+\.(sh|bash|ps1)|\.gitlab-ci\.yml")
+_OTHER_NAMES: Final = re.compile(r"(?i)\.env|dockerfile(\.\w+)?|.+\.(sh|bash|ps1)|\.gitlab-ci\.yml")
 _WORKFLOW_NAMES: Final = re.compile(r".+\.ya?ml")  # Elsewhere, such files are mostly data.
 _PRIVATE_VARIABLES: Final = ("GOPRIVATE", "GONOPROXY", "GONOSUMDB")
 _REFERENCE: Final = re.compile(r"\$?\{\{([^{}\n]*+)\}\}|\$\$?(?:\(([^()\n]*+)\)|\{([^{}\n]*+)\}|(\w++))")
 _NEXT_ASSIGNMENT: Final = r"\b\w++[ \t]*+[:?+]?="  # It ends a value, as in `run: NAME=value`.
-_VALUE: Final = rf"(?:(?!{_NEXT_ASSIGNMENT})(?:{_REFERENCE.pattern}|[ \t]*+,[ \t]*+|[\w./-]++|[^\s;&#`=]))*"
+_VALUE: Final = (
+    rf"(?:(?!{_NEXT_ASSIGNMENT})(?:{_REFERENCE.pattern}|[ \t]*+,[ \t]*+|[\w./-]++|[^\s;&#`=)}}\]]|\](?=[\w*/.-])))*"
+)
 _ASSIGNMENT: Final = re.compile(rf"\b(\w++)[ \t]*+[:?+=]++[ \t]*+({_VALUE})")
+# These are also found within another value, as in `$(shell GOPRIVATE=… go list)`, and in a Dockerfile without `=`.
+_PRIVATE_ASSIGNMENT: Final = re.compile(
+    rf"\b(ENV )?({'|'.join(_PRIVATE_VARIABLES)})\b[ \t]*+(?(1)=?|[:?+=]++)-?[ \t]*+({_VALUE})"
+)
 _SHELL_DEFAULT: Final = re.compile(r":[-+=]")  # as in ${NAME:-default}
 _QUOTES: Final = re.compile(r"""["'\\]""")
 _PATTERN: Final = re.compile(r"(?=.*\.)[\w.*?~/\[\]^-]{1,200}", re.ASCII)
@@ -88,8 +104,11 @@ class _Variables:
         self.is_complete = True
         self._budget = MAX_EXPANDED_SIZE
         self._assigned: dict[str, set[str]] = defaultdict(set)
-        for assignment in _ASSIGNMENT.finditer(_QUOTES.sub("", join_lines(text))):
+        text = _QUOTES.sub("", join_lines(text))
+        for assignment in _ASSIGNMENT.finditer(text):
             self._assigned[assignment[1]].add(assignment[2])
+        for assignment in _PRIVATE_ASSIGNMENT.finditer(text):
+            self._assigned[assignment[2]].add(assignment[3])
 
     def values(self, name: str, outer: tuple[str, ...] = ()) -> list[str]:
         """Return the expanded values of a variable, to which those of the `outer` variables refer."""
@@ -120,13 +139,16 @@ class _Variables:
 def find_scripts(root: Path, kinds: Sequence[re.Pattern[str]]) -> list[Path]:
     """Return the files with such names in `root`, above it in its repository, and where scripts usually are.
 
-    Raises OSError if `root` cannot be listed.
+    A submodule's superproject counts too. Raises OSError if `root` cannot be listed.
     """
     upward = [root, *root.parents]
-    top = next((parent for parent in upward if os.path.lexists(parent / ".git")), root)
-    usual = [parent / name for parent in (root, top) for name in _SCRIPT_DIRECTORIES]
+    tops = [root]
+    for parent in upward:
+        if os.path.lexists(parent / ".git") and (len(tops) == 1 or os.path.lexists(parent / ".gitmodules")):
+            tops.append(parent)
+    usual = [parent / name for parent in tops for name in _SCRIPT_DIRECTORIES]
     listings = {root: _file_names(root)}
-    for directory in dict.fromkeys([*upward[1 : upward.index(top) + 1], *usual]):
+    for directory in dict.fromkeys([*upward[1 : upward.index(tops[-1]) + 1], *usual]):
         with suppress(OSError):
             listings[directory] = _file_names(directory)
     found = [
@@ -134,7 +156,7 @@ def find_scripts(root: Path, kinds: Sequence[re.Pattern[str]]) -> list[Path]:
         for kind in kinds
         for directory, names in listings.items()
         for name in names
-        if (kind is not _WORKFLOW_NAMES or directory.name == "workflows") and kind.fullmatch(name)
+        if (kind is not _WORKFLOW_NAMES or directory.name in _WORKFLOW_DIRECTORIES) and kind.fullmatch(name)
     ]
     return found[:MAX_FILES]
 

@@ -141,6 +141,24 @@ async def test_download_with_the_projects_pattern_releases_the_owners_cached_mod
     assert world.request_count(SECRET.path) == 0
 
 
+async def test_get_confirms_despite_a_clone_but_withholds_its_owner(world, cluster):
+    node, _ = await start_warm(world, cluster, CLONE)
+    shop = write_files(world.directory / "shop", project_files(world, SECRET, GADGET))
+    await fetch_as_get(node, GADGET, project=str(shop), go_sum=(shop / "go.sum").read_text())
+    write_files(shop, project_files(world, SECRET, SIBLING, OWNED, WELL_KNOWN))
+    assert await heard(world, node, OWNED) == {OWNED, GADGET}
+
+
+@pytest.mark.go
+async def test_pattern_for_another_owners_dependency_releases_nothing(world, cluster, reviewed):
+    node, cache = await start_warm(world, cluster, {})
+    fill_module_cache(world, cache, OWNED)
+    shop = project(world, [SECRET, OWNED, WELL_KNOWN])
+    await go(node, shop, "list -deps .", GOPRIVATE=SECRET.path)
+    await wait_until(lambda: reviewed)
+    assert await heard(world, node, OWNED) == set()
+
+
 async def test_upgrade_releases_the_paths_that_only_a_missing_license_withheld(world, cluster):
     node, _ = await start_warm(world, cluster, {})
     write_files(world.directory / "shop", {".git/objects/.keep": ""})  # This withholds every path.

@@ -25,6 +25,10 @@ from tests.builds.projects.samples import write_files
         ("Taskfile.yml", "vars:\n  HOST: corp.example\nenv:\n  GOPRIVATE: '{{.HOST}}/*'"),
         ("mise.toml", 'env = { GOPRIVATE = "corp.example/*", GOFLAGS = "-p=1" }'),
         ("mise.toml", 'env = { CGO_ENABLED = "0", GOPRIVATE = "corp.example/*" }'),
+        ("Makefile", "PACKAGES := $(shell GOPRIVATE=corp.example/* go list)"),
+        (".circleci/config.yml", 'environment: {GOPRIVATE: "corp.example/*"}'),
+        (".gitlab-ci.yml", 'script: ["go env -w GOPRIVATE=corp.example/*"]'),
+        ("Dockerfile.dev", "ENV GOPRIVATE corp.example/*"),
         ("Dockerfile", "ENV GOPRIVATE=corp.example/*"),
         (".github/workflows/ci.yml", "env:\n  HOST: corp.example\n- run: GOPRIVATE=${{ env.HOST }}/* go build"),
     ],
@@ -34,6 +38,12 @@ def test_pattern_is_found_from_a_nested_module(tmp_path, name, text):
     (tmp_path / name).write_bytes(text.encode())
     patterns, is_complete = scripted_patterns(tmp_path / "api")
     assert ({pattern.lstrip("*") for pattern in patterns}, is_complete) == ({"corp.example/*"}, True)
+
+
+@pytest.mark.parametrize(("name", "patterns"), [(".gitmodules", {"corp.example"}), ("README", set())])
+def test_only_a_superprojects_scripts_apply_to_a_nested_repository(tmp_path, name, patterns):
+    write_files(tmp_path, {".git/HEAD": "", "Makefile": "GOPRIVATE=corp.example", "lib/.git": "", name: ""})
+    assert scripted_patterns(tmp_path / "lib").patterns == patterns
 
 
 @pytest.mark.skipif(shutil.which("make") is None or os.name == "nt", reason="needs make")
