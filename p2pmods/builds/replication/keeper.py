@@ -306,12 +306,14 @@ class Keeper:
         The files that an offline build reads come before all others. Zips that go.sum lists only for the tests of
         dependencies come last.
         """
+        projects = list(self._with_repository_orders())
         self._review.update()
+        projects = [project for project in projects if not self._awaits_reading(project)]
         missing: dict[Need, PrivacyDecision] = {}
         required = set[Need]()
         kept: dict[Need, KeptFile] = {}
         seen: dict[object, set[Need]] = {}  # by the private patterns; projects have most files in common
-        for project in distinct(map(_without_glance, self._with_repository_orders())):
+        for project in distinct(map(_without_glance, projects)):
             known = seen.setdefault(project.settings.private, set())
             needs = set(project.needs(self._projects.platforms)) - known
             known |= needs
@@ -334,6 +336,13 @@ class Keeper:
             own.setdefault(need.key, _Missing("", True, decision, Demand.KEPT_FOR_TEAM))
         extras = {key: item for key, item in self._find_missing_extras(kept).items() if key not in own}
         return self._without_withheld(own | extras)
+
+    def _awaits_reading(self, project: KnownProject) -> bool:
+        """Return whether some paths of a new project may be withheld only until its scripts have been read.
+
+        Its files wait for that, because a withheld file that is linked may stay unchecked for good.
+        """
+        return project.problem == UNREAD and any(self._privacy.is_withheld(need.path) for need in project.listed)
 
     def _with_repository_orders(self) -> Iterator[KnownProject]:
         """Yield the projects. One without its own GOPROXY list, such as a new worktree, gets its repository's."""
@@ -366,8 +375,6 @@ class Keeper:
             is_wanted = not need.name.endswith(".info") or self._can_fetch_info(need.path)
             is_wanted = is_wanted or self._privacy.is_withheld(need.path)
             decision = self._privacy.for_project(project.settings.private, need.path)
-            if decision.proxies and project.problem == UNREAD and self._privacy.is_withheld(need.path):
-                continue  # Linking it before its review would leave it unchecked for good.
             if is_wanted and decision.is_allowed and not self._inventory.is_refused(need.name):
                 allowed[need] = decision
         return allowed
