@@ -81,7 +81,10 @@ async def test_checksum_database_is_blamed_after_a_request_has_failed(world, clu
         (upstream_faults.hang(), {"private": WIDGET.path}, "private"),
     ],
 )
-async def test_status_names_a_missing_module_and_what_the_node_does_about_it(world, cluster, fault, settings, state):
+async def test_status_names_a_missing_module_and_what_the_node_does_about_it(
+    world, cluster, monkeypatch, fault, settings, state
+):
+    monkeypatch.setenv("GOMODCACHE", str(world.directory / "cache"))  # A stopped node reads this environment.
     world.upstream.fault(".zip", fault)
     node = await cluster.start("ann", replicate="own", mesh=False, **settings)
     await add_project(world, node, world.publish())
