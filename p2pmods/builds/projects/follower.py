@@ -255,7 +255,7 @@ class Follower:
     def _state(self, project: KnownProject) -> object:
         """Return a value that changes if a command or a timeout has changed what is known about the project."""
         is_missing = project.directory in self._projects.missing
-        return project.build, project.problem, project.location, is_missing
+        return project.listed, project.build, project.problem, project.location, is_missing
 
     def _read_trees(self, changed: set[str], unchecked: set[str], deadline: float) -> None:
         projects = {project.directory: project for project in self._projects.all() if project.directory in changed}

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from p2pmods.base.errors import UserError
 from p2pmods.builds.projects.required_files import listed_files
-from p2pmods.go.gomod.h1 import GoSum, h1_digest
+from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.go.gomod.semver import sort_key
 from p2pmods.protocol.replication.needs import MAX_NAME, MAX_NEEDS, Need
@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from p2pmods.go.gocmd.project import Project
+    from p2pmods.go.gomod.h1 import GoSum
     from p2pmods.go.gomod.module import ModuleVersion
 
 
@@ -43,7 +44,8 @@ def needs_of(project: Project, toolchain: FileKey | None = None) -> Needs:
     """Return the needs of a project as one command reads it. Raises UserError if there are too many."""
     files = project.files
     if files.is_vendored:
-        return Needs.of(GoSum({}), toolchain=toolchain)
+        # The build reads no module, but `go mod tidy` and `go mod vendor` do.
+        return Needs.of(project.needed_sums, toolchain=toolchain)
     if files.work is None and files.mod_flag != "mod":
         return Needs.of(project.needed_sums, project.selected, toolchain)
     # Such a build may load the whole module graph, which may select a higher version than any go.mod requires.

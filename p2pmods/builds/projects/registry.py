@@ -167,7 +167,8 @@ class Projects:
         """Record that a command has used the project in `directory`, unless the user has removed its repository.
 
         `needs` are what the command found there. A Follower knows better, so they then count only until it has read
-        the project.
+        the project. Those of a vendored build never count, because its paths must not be reviewed without the
+        privacy hints that a Follower records with them.
         """
         if is_in_module_cache(directory):
             return
@@ -176,6 +177,8 @@ class Projects:
         directory = self._names.get(real, directory)
         location = _locate_build(directory, mode)
         self.extend_exclusions(real, location)
+        if needs is not None and _may_be_vendored(directory, mode):
+            needs = None
         with self._lock:
             known = self._located(directory, real, location)
             if known.is_added or not self.exclusions.removes(location):
@@ -545,6 +548,16 @@ def _locate_build(directory: str, mode: BuildMode | None) -> Location:
         return locate(directory, [(mode or BuildMode()).find_files(Path(directory))])
     except (UserError, OSError, ValueError):
         return locate(directory).including(UNKNOWN)
+
+
+def _may_be_vendored(directory: str, mode: BuildMode | None) -> bool:
+    if not os.path.lexists(Path(directory, "vendor")):
+        return False
+    try:
+        files = (mode or BuildMode()).find_files(Path(directory))
+    except (UserError, OSError, ValueError):
+        return True
+    return files is None or files.is_vendored
 
 
 def is_in_module_cache(directory: str) -> bool:

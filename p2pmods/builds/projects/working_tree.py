@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -32,15 +32,11 @@ _PROJECT_FILES: Final = ("go.mod", "go.sum", "go.work", "vendor", "vendor/module
 
 @dataclass(frozen=True)
 class Parsed:
-    """What the files of one build say, wherever they are. The `needs` lack the toolchain, which `line` decides.
-
-    A vendored build needs no modules, but tidying it reads `for_tidy`.
-    """
+    """What the files of one build say, wherever they are. The `needs` lack the toolchain, which `line` decides."""
 
     needs: Needs
     line: GoLine | None
     problem: str
-    for_tidy: tuple[Need, ...] = ()
 
 
 class TreeParser:
@@ -64,9 +60,6 @@ class TreeParser:
         except UserError as error:  # It names these very files.
             return Parsed(needs, line, _first_line(error))
         parsed = Parsed(needs, line, "")
-        if files.is_vendored:
-            for_tidy = self._share(Needs.of(project.needed_sums).listed)
-            parsed = replace(parsed, for_tidy=for_tidy)
         if _content_key(files) == key:
             self._results[key] = parsed
         return parsed
@@ -133,8 +126,6 @@ def read_working_tree(
             go = commands.get(mode) or tree.go or installed()
             toolchains = _toolchains(directory, mode, parsed.line, go, environ)
             tree.needs = tree.needs.union(parsed.needs).union(toolchains)
-            if parsed.for_tidy:
-                tree.needs = tree.needs.union(Needs(parsed.for_tidy))
             tree.problem = tree.problem or parsed.problem
         except UserError as error:
             tree.problem = tree.problem or _first_line(error)

@@ -10,7 +10,9 @@ import trio
 
 from p2pmods.builds.projects import follower
 from p2pmods.builds.projects.limits import ProjectLimits
+from p2pmods.builds.projects.needs import Needs, needs_of
 from p2pmods.builds.projects.registry import BuildSettings, Projects
+from p2pmods.go.gocmd.build_mode import BuildMode
 from simulations.virtual.git_repos import git
 from tests.builds.projects.desk import contents, module
 from tests.builds.projects.samples import write_files
@@ -44,6 +46,26 @@ async def test_unchanged_project_is_not_read_again(desk, monkeypatch):
     await desk.versions()
     monkeypatch.setattr(follower, "read_working_tree", None)
     assert await desk.versions() == [1]
+
+
+@pytest.mark.parametrize("vendored", ["v1.1.0", "v1.0.0"], ids=["current", "outdated"])
+async def test_vendored_project_needs_its_go_sum_whatever_a_command_reports(desk, monkeypatch, vendored):
+    desk.start(module(1) | {"vendor/modules.txt": f"# example.org/lib {vendored}\n## explicit\n"})
+    monkeypatch.setattr(follower, "_TIME_RESOLUTION", 0)  # Otherwise new files are read again in any case.
+    for _ in range(3):
+        assert (await desk.versions("listed"), await desk.versions("build")) == ([1], [])
+        desk.projects.add(str(desk.clone), BuildSettings(), Needs(), is_local=False)
+
+
+@pytest.mark.parametrize(("flag", "is_listed"), [("", False), ("mod", True)])
+async def test_vendored_paths_are_listed_only_together_with_their_privacy_hint(desk, flag, is_listed):
+    desk.start(module(1) | {"vendor/modules.txt": "# example.org/lib v1.1.0\n## explicit\n"})
+    mode = BuildMode(mod=flag)
+    needs = needs_of(mode.find_files(desk.clone).read())
+    desk.projects.use(str(desk.clone), BuildSettings(), needs, mode)
+    assert bool(desk.projects.all()[0].listed) == is_listed
+    assert await desk.versions("listed") == [1]
+    assert desk.projects.all()[0].hints.is_vendored
 
 
 async def test_only_the_current_and_the_default_branch_are_followed(desk):

@@ -169,8 +169,8 @@ def _request(build: GoCommand, data: Path) -> dict[str, Any]:
     private = load_private({"data": str(data)}, os.environ)
     return {
         "project": str(files.directory),
-        "go_sum": "" if files.is_vendored else bytes(project.needed_sums).decode(),
-        "selected": list(map(str, project.selected)),
+        "go_sum": bytes(project.needed_sums).decode(),
+        "selected": [] if files.is_vendored else list(map(str, project.selected)),
         "private": [lists.to_json() for lists in private],
         "closed": ",".join(str(lists.private) for lists in private if lists.is_explicit),
         "goproxy": GoSettings(os.environ).get("GOPROXY"),
