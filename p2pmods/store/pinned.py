@@ -157,6 +157,10 @@ class PinnedFiles:
         """Return the pinned files of `module`, except those that are known to be damaged."""
         return self._usable(self.rows_for(module))
 
+    def copies_of(self, key: FileKey) -> list[StoredFile]:
+        """Return those of `files_for` that have this name. After a moved tag, there may be several."""
+        return [file for file in self.files_for(key.module) if file.key == key]
+
     def rows_for(self, module: ModuleVersion) -> list[StoredFile]:
         """Return the files of `module` that the index lists, even if they are damaged or missing."""
         rows = ((FileKey(module, kind), h1, source) for kind, h1, source in self._side_tables.pinned(module))
@@ -173,10 +177,6 @@ class PinnedFiles:
     def all_rows(self) -> list[StoredFile]:
         """Return `rows_for` all versions."""
         return [file for path in self._side_tables.pinned_paths() for file in self._rows_of_path(path)]
-
-    def hashes(self) -> list[tuple[FileKey, str]]:
-        """Return the key and h1 of `all_files`."""
-        return [(file.key, file.h1) for file in self.all_files() if file.h1]
 
     def requested(self, is_wanted: Callable[[str], bool] = lambda _path: True) -> list[FileKey]:
         """Return the files that are not expendable, of the module paths that pass `is_wanted`."""

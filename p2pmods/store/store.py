@@ -244,6 +244,13 @@ class Store:
                 await trio.lowlevel.checkpoint()
         return stored
 
+    async def get_by_hash(self, key: FileKey, h1: str) -> StoredFile | None:
+        """Like `get`, but return only the content with this hash, which may be stored or pinned."""
+        stored = await self.get(key)
+        if stored is not None and stored.h1 == h1:
+            return stored
+        return await trio.to_thread.run_sync(self.pinned.find, key, h1)
+
     def _verify_or_none(self, key: FileKey) -> StoredFile | None:
         try:
             return self._verifier.verify(key)
@@ -335,8 +342,27 @@ class Store:
 
     def kept_hashes(self, key: FileKey) -> set[str]:
         """Return the hashes under which the file is stored or pinned. Raises StoreError."""
-        files = (self._core.rows.get(key), *self.pinned.files_for(key.module))
-        return {file.h1 for file in files if file is not None and file.key == key and file.h1}
+        return {file.h1 for file in self._kept(key, is_scan=False) if file.h1}
+
+    def kept_copies(self, key: FileKey, h1: str) -> list[StoredFile]:
+        """Return the stored and pinned copies with this hash, unread and even if refused. Raises StoreError."""
+        return [file for file in self._kept(key, is_scan=True) if file.h1 == h1]
+
+    def _kept(self, key: FileKey, *, is_scan: bool) -> list[StoredFile]:
+        row = self._core.rows.get(key, is_scan=is_scan)
+        pinned = self.pinned.copies_of(key)
+        return pinned if row is None else [row, *pinned]
+
+    def recorded_copies(self, key: FileKey) -> list[StoredFile]:
+        """Return `rows_for(key)` and the pinned copies, which must not be served by name. Raises StoreError."""
+        pinned = self.pinned.copies_of(key)  # These are read first, because they may move into the store.
+        return [*self.rows_for(key), *pinned]
+
+    def kept_files(self) -> Iterator[StoredFile]:
+        """Yield all pinned files, and then all stored ones. Blocks. Raises StoreError."""
+        yield from self.pinned.all_files()
+        for page in self.pages():
+            yield from page
 
     def distrusted(self, path: str) -> set[FileKey]:
         """Return the stored files of the module `path` that fail `is_still_trusted`. Blocks. Raises StoreError."""

@@ -334,6 +334,23 @@ def test_witnesses_stay_until_the_last_file_is_evicted(store):
         assert store.witnesses.read(ZIP, last.h1) == remaining
 
 
+async def test_a_hash_finds_its_own_content_and_a_name_finds_no_pinned_file(store):
+    pinned, mod = pin(store, ZIP, "old"), pin(store, MOD)
+    assert await store.get(ZIP) is None
+    stored = put(store, ZIP, note="new")
+    assert (await store.get(ZIP)).path == stored.path
+    for file in (pinned, stored):
+        assert (await store.get_by_hash(ZIP, file.h1)).path == file.path
+        assert [copy.path for copy in store.kept_copies(ZIP, file.h1)] == [file.path]
+    for h1 in ("", mod.h1):
+        assert (await store.get_by_hash(ZIP, h1), store.kept_copies(ZIP, h1)) == (None, [])
+    assert {file.h1 for file in store.recorded_copies(ZIP)} == {pinned.h1, stored.h1}
+    assert {file.h1 for file in store.kept_files() if file.h1 and not file.proven} == {pinned.h1, stored.h1, mod.h1}
+    store.poison(ZIP, "two records conflict")
+    with pytest.raises(VersionRefused):
+        await store.get_by_hash(ZIP, pinned.h1)
+
+
 def test_a_removed_members_copy_contradicts_no_other(store):
     trusted = pin(store, ZIP)
     pin(store, ZIP, "other", replace(ANN, id="removed"))

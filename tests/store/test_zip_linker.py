@@ -237,7 +237,8 @@ def test_marking_a_pinned_zip_leaves_the_time_of_gos_file(store: Store, cache: M
     add_file(cache, ZIP)
     before = zips_in(cache.directory)
     link_all(store, cache)
-    store.pinned.mark_expendable(*store.pinned.hashes()[0])
+    first = store.pinned.all_files()[0]
+    store.pinned.mark_expendable(first.key, first.h1)
     assert zips_in(cache.directory) == before
 
 

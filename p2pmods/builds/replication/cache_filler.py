@@ -225,9 +225,7 @@ class CacheFiller:
 
     async def _find_copy(self, key: FileKey, h1: str | None) -> Path | None:
         with suppress(VersionRefused):
-            file = await self._store.get(key)
-            if h1 is not None and (file is None or file.h1 != h1):
-                file = await trio.to_thread.run_sync(self._store.pinned.find, key, h1)
+            file = await (self._store.get(key) if h1 is None else self._store.get_by_hash(key, h1))
             if file is not None and not is_placeholder_file(key, file.path):
                 return file.path
         return None

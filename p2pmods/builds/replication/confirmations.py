@@ -99,8 +99,7 @@ class Confirmations:
             key = need.key
             if need.name not in protected or self._store.refusal(key) is not None:
                 continue
-            files = (self._store.file_rows.get(key, is_scan=True), *self._store.pinned.files_for(key.module))
-            copies = [file for file in files if file is not None and (file.key, file.h1) == (key, need.h1)]
+            copies = self._store.kept_copies(key, need.h1)
             if copies and not self._store.find_damaged(copies) and copies[0].path.exists():
                 kept.add(need)
 

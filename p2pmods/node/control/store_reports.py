@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
@@ -189,8 +188,7 @@ def private_files(
     sizes: dict[FileKey, int] = {}
     if module_cache is not None:
         sizes |= module_cache.sizes(lambda path: team_for(path) is not None)
-    for files in itertools.chain([store.pinned.all_files()], store.pages()):
-        sizes |= {file.key: file.size for file in files if team_for(file.key.module.path)}
+    sizes |= {file.key: file.size for file in store.kept_files() if team_for(file.key.module.path)}
     return [
         {
             "module": key.module.path,

@@ -64,8 +64,7 @@ class LocalFiles:
 
     def recorded(self, key: FileKey) -> list[StoredFile]:
         """Return those `copies` that the index lists, with their paths. Blocks briefly. Raises StoreError."""
-        pinned = (file for file in self._store.pinned.files_for(key.module) if file.key == key)
-        return [*self._store.rows_for(key), *pinned]
+        return self._store.recorded_copies(key)
 
     def has_version(self, module: ModuleVersion) -> bool:
         """Return whether any file of the version has `copies`."""
@@ -151,7 +150,7 @@ class LocalFiles:
         return held | {key for key in keys if key not in held and self._is_outside_store(key, listed_h1(key))}
 
     def _pinned_h1(self, key: FileKey) -> str | None:
-        return next((file.h1 for file in self._store.pinned.files_for(key.module) if file.key == key), None)
+        return next((file.h1 for file in self._store.pinned.copies_of(key)), None)
 
     def _is_outside_store(self, key: FileKey, h1: str | None) -> bool:
         if self.refusal(key) is not None:

@@ -300,7 +300,7 @@ class Prover:
                 continue
             try:
                 proven += [key for stored in self._store.indexed_copies(key) if self._verify_stored(stored, expected)]
-                pinned_files = [file for file in self._store.pinned.files_for(module) if file.key == key]
+                pinned_files = self._store.pinned.copies_of(key)
                 proven += [key for file in pinned_files if self._verify_pinned(file, expected)]
             except StoreError as error:
                 log.warning(

@@ -297,7 +297,7 @@ async def test_only_copies_with_enough_trusted_signatures_are_added(world, clust
     signers = [node_id(Ed25519PrivateKey.generate()), *[ann.node_id] * is_listed]
     bob = await start(cluster, "bob", ann, module_cache=str(cache.directory), signers=signers, need=need)
     await add_project(world, bob, LIB, unsigned, mode=via_git(cache))
-    await wait_until(lambda: len(bob.node.store.pinned.hashes()) == 4)
+    await wait_until(lambda: len(bob.node.store.pinned.all_files()) == 4)
     expected = {LIB} if is_listed and need == 1 else set()
     await wait_until(lambda: zips(cache) >= expected)
     await settle()

@@ -115,8 +115,8 @@ class LocalByHash:
     async def promote_pinned(self, key: FileKey, expected: ExpectedHash) -> FetchResult | None:
         """Move the file that is pinned with the `expected` hash into the store, and return it if that worked."""
         with suppress(StoreError, VersionRefused):
-            for file in self._store.pinned.files_for(key.module):
-                if (file.key, file.h1) == (key, expected.h1):
+            for file in self._store.pinned.copies_of(key):
+                if file.h1 == expected.h1:
                     await trio.to_thread.run_sync(self._store.promote_pinned, file, expected)
                     stored = await self._store.get(key)
                     return self._ingester.from_store(stored) if stored and stored.h1 == expected.h1 else None

@@ -44,7 +44,6 @@ if TYPE_CHECKING:
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
     from p2pmods.store.trust.manifest import Manifest, Signers
-    from p2pmods.store.types import StoredFile
 
 INFO_TIMEOUT: Final = 2.0  # seconds for an `.info`; a member may have to hash a zip before it responds
 
@@ -170,7 +169,7 @@ def has_witness(store: Store, policy: SharingPolicy, key: FileKey, h1: str) -> b
 
 def was_received(store: Store, key: FileKey, h1: str) -> bool:
     """Return whether this content came from a peer, a bucket or a drive. Blocks."""
-    is_kept = any(file.h1 == h1 and file.source.kind.is_untrusted for file in _copies(store, key))
+    is_kept = any(file.h1 == h1 and file.source.kind.is_untrusted for file in store.recorded_copies(key))
     return is_kept or store.witnesses.read(key, h1) is not None
 
 
@@ -189,16 +188,12 @@ def unwitnessed_hashes(
     """
     hashes = {
         file.h1
-        for file in _copies(store, key)
+        for file in store.recorded_copies(key)
         if file.source.kind is not SourceKind.PEER or policy.access.may_sign(file.source.id)
     }
     if module_cache is not None:
         hashes.add(module_cache.read_h1(key))
     return {h1 for h1 in hashes if h1 and h1_digest(h1) and not store.witnesses.read(key, h1)}
-
-
-def _copies(store: Store, key: FileKey) -> list[StoredFile]:
-    return [file for file in (*store.rows_for(key), *store.pinned.files_for(key.module)) if file.key == key]
 
 
 def copied_versions(store: Store, path: str) -> set[str]:
