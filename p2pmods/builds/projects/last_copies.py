@@ -166,8 +166,8 @@ class LastCopies:
             needs |= {need for need in record.needs if is_shared(need.path)}
         zips = self.irreplaceable(need for need in needs if need.is_zip)
         holders = self.other_holders(zips, only_online=True)
-        alone = {need.name: need._replace(size=file.size) for need, file in zips.items() if not holders[need]}
-        return sorted(alone.values())
+        alone = {need._replace(size=file.size) for need, file in zips.items() if not holders[need]}
+        return sorted(alone)
 
     def _look(self) -> Sighting:
         sighting = Sighting()

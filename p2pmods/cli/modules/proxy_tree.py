@@ -44,6 +44,11 @@ class ProxyTree:
         self._unsynced: list[Path] = []
         self._unsynced_bytes = 0
 
+    def subtree(self, name: str) -> ProxyTree:
+        """Return a separate tree in the subdirectory `name`, which is created if necessary. Raises UserError."""
+        self._with_user_error(name, lambda: self._make_directories(self.root / name))
+        return ProxyTree(self.root / name)
+
     def check_writable(self) -> None:
         """Raise UserError if no file can be created in the directory."""
         name = f"p2pmods{PARTIAL_SUFFIX}"
@@ -132,10 +137,13 @@ class ProxyTree:
             return None
         return status.st_size if fs.is_regular(status) else None
 
-    def _write(self, path: Path, chunks: Iterable[bytes]) -> None:
+    def _make_directories(self, directory: Path) -> None:
         if self.root.stat().st_dev != self._device:  # The drive is gone, and only its mount point is left.
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT))
-        fs.make_directories(self.root, path.parent, mode=0o755, is_synced=False)
+        fs.make_directories(self.root, directory, mode=0o755, is_synced=False)
+
+    def _write(self, path: Path, chunks: Iterable[bytes]) -> None:
+        self._make_directories(path.parent)
         part = path.with_name(path.name + PARTIAL_SUFFIX)
         descriptor = self._create(part)
         try:

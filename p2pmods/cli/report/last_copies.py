@@ -15,6 +15,8 @@ from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.installer.service.activation import start_hint
 from p2pmods.cli.terminal.output import FailureLine, first_few, plural
+from p2pmods.go.gocmd.project import read_bounded
+from p2pmods.go.gomod.h1 import MAX_GO_SUM
 from p2pmods.store.datadir.layout import Layout
 
 if TYPE_CHECKING:
@@ -50,6 +52,13 @@ def last_copy_warnings(data: Path, team: str | None = None, *, published: Sequen
     if count := report["unconfirmed"]:
         yield f"warning: cannot check whether teammates still have {plural(count, 'private or vanished version')}"
         yield f"hint: run this again with replication on; if the node is not running, {start_hint(data)}"
+
+
+def list_sections(file: Path) -> list[bytes]:
+    """Return the go.sum files that the list consists of, or nothing if `file` is not the list. Raises UserError."""
+    if file.name != LIST_FILE:
+        return []
+    return [section + b"\n" for section in read_bounded(file, MAX_GO_SUM).strip().split(b"\n\n")]
 
 
 def _warning(versions: Sequence[str]) -> str:

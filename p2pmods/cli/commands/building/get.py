@@ -69,6 +69,7 @@ class GetOutcome:
     projects: list[Path]
     is_offline: bool
     coverage: Coverage
+    pins: GoSum | None  # the go.sum lines of all targets
 
 
 @click.argument("targets", metavar="[TARGET...]", nargs=-1, shell_complete=complete_files)
@@ -237,7 +238,7 @@ def fetch_targets(
                     # With `signers`, an unmerged go.sum must not decide what other projects get.
                     sums = coverage.current_sums + ([] if config.signers else coverage.incoming_sums)
                     failed = add_direct_files(route, session, plan, prefetcher, sums) | failed
-        yield GetOutcome(session, failed, unproven, node, list(plan.projects), is_offline, coverage)
+        yield GetOutcome(session, failed, unproven, node, list(plan.projects), is_offline, coverage, pins)
         if not failed or coverage.omitted.keys() - map(str, plan.projects):  # Otherwise the failures say it all.
             coverage.print_omitted()
 

@@ -25,6 +25,8 @@ from p2pmods.cli.commands.building.get import EXIT_FAILURE, fetch_targets, print
 from p2pmods.cli.modules.export_index import write_index
 from p2pmods.cli.modules.proxy_tree import ProxyTree
 from p2pmods.cli.options import complete_files, with_settings
+from p2pmods.cli.report.last_copies import LIST_FILE, list_sections
+from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.module_counts import count_parts, count_text, join_with_and
 from p2pmods.cli.terminal.output import echo, first_few, size, warn, with_retry_hint
 from p2pmods.cli.terminal.progress import progress, waiting
@@ -45,6 +47,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from p2pmods.cli.client.sessions import ProxySession
+    from p2pmods.go.gomod.h1 import GoSum
     from p2pmods.go.sumdb.note import Verifier
     from p2pmods.go.sumdb.records import Record
 
@@ -129,6 +132,32 @@ def export(flags: Mapping[str, object], directory: Path, targets: Sequence[str])
       p2pmods export /media/usb ~/src/api ~/src/web
       p2pmods export /media/usb . golang.org/x/tools/gopls@latest
     """
+    sections = list_sections(Path(targets[0])) if len(targets) == 1 else []
+    if len(sections) > 1:
+        return _export_sections(flags, directory, sections)
+    return _export(flags, directory, targets)
+
+
+def _export_sections(flags: Mapping[str, object], directory: Path, sections: Sequence[bytes]) -> int:
+    """Export each go.sum to its own directory, because a module proxy has only one content for each version."""
+    tree = ProxyTree(directory)
+    # A name without a dot cannot start a module path.
+    others = [tree.subtree(f"moved-tags-{number}").root for number in range(1, len(sections))]
+    statuses = []
+    with scratch_directory("export") as scratch:
+        file = scratch / LIST_FILE
+        for destination, section in zip([directory, *others], sections, strict=True):
+            file.write_bytes(section)
+            statuses.append(_export(flags, destination, [str(file)]))
+    names = join_with_and([printable(str(other), 500) for other in others])
+    warn(
+        f"some tags have moved, so their other contents are in {names}"
+        "\nhint: keep the export, and import each of those directories separately, without `--trust-private`"
+    )
+    return max(statuses)
+
+
+def _export(flags: Mapping[str, object], directory: Path, targets: Sequence[str]) -> int:
     tree = ProxyTree(directory)
     tree.check_writable()
     sumdb = load_settings(flags, show_notices=False).sumdb
@@ -140,7 +169,7 @@ def export(flags: Mapping[str, object], directory: Path, targets: Sequence[str])
         private = [module for module in modules if module.path in private_paths]
         tree.check_free_space((key.url_path, length) for key, length in sizes.items())
         failed, written = _write_files(tree, files, list(sizes))
-        _write_manifests(tree, Layout(data_directory_from_flags(flags)).modules, private)
+        _write_manifests(tree, Layout(data_directory_from_flags(flags)).modules, private, result.pins)
         if verifier is not None:
             failed |= _write_records(tree, files, verifier, modules)
         write_index(tree, modules)
@@ -246,11 +275,14 @@ def _write_files(
     return failed, written
 
 
-def _write_manifests(tree: ProxyTree, modules_directory: Path, private: Sequence[ModuleVersion]) -> None:
-    """Write the signed manifests that this node has for the private modules."""
+def _write_manifests(
+    tree: ProxyTree, modules_directory: Path, private: Sequence[ModuleVersion], pins: GoSum | None
+) -> None:
+    """Write this node's signed manifests of the private modules, unless they describe other content than `pins`."""
     for module in private:
         signed = read_manifest(modules_directory, module)
-        if signed is not None:
+        h1 = None if pins is None else pins.zip_h1(module)
+        if signed is not None and h1 in (None, signed.manifest.h1(FileKind.ZIP) or h1):
             tree.put(manifest_name(module), signed.note)
 
 

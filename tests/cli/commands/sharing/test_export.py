@@ -17,11 +17,16 @@ from p2pmods.cli.commands.sharing.import_ import BATCH_SIZE, Totals
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.store.files.manifests import manifest_name
+from p2pmods.store.trust.evidence import Pin
+from p2pmods.store.trust.file_verification import ExpectedHash, admit
 from p2pmods.store.trust.manifest import Manifest, sign_manifest
 from p2pmods.testing.modzips import make_module_zip
+from tests.builds.projects.samples import write_files
 from tests.cli.module_files import contents
 from tests.cli.sandbox import COLOR, GREET, NEWER, Sandbox, User
 from tests.proxy.fetch.malware import MALWARE
+from tests.store.opening import open_store
+from tests.store.samples import UPSTREAM, verified, zip_of
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -313,6 +318,53 @@ async def test_unknown_time_is_exported_as_an_early_one_and_replaces_no_real_one
         (drive / name).write_text(json.dumps({"Version": GREET.version, **earlier}))
     assert (await sandbox.p2pmods("export", drive, cwd=sandbox.project(GREET))).status == 0
     assert json.loads((drive / name).read_text())["Time"] == (earlier or {}).get("Time", "0001-01-01T00:00:01Z")
+
+
+def pin(data: Path, key: FileKey, content: bytes) -> str:
+    """Store a file under its hash, and return the hash."""
+    checked = verified(key, content).file
+    assert checked.h1 is not None
+    with closing(open_store(data)) as store:
+        store.pinned.save(admit(checked, UPSTREAM, [ExpectedHash(checked.h1, Pin("go.sum"))]), content)
+    return checked.h1
+
+
+@pytest.mark.go
+async def test_export_that_uninstall_advises_saves_every_needed_content_of_a_moved_tag(
+    sandbox: Sandbox, other_machine: OtherMachine, drive: Path
+) -> None:
+    lib, private = ModuleVersion("corp.example/lib", "v1.0.0"), {"GOPRIVATE": "corp.example"}
+    keys = FileKey(lib, FileKind.MOD), FileKey(lib, FileKind.ZIP)
+    pin(sandbox.data, keys[1], zip_of(lib, {"unneeded.go": "package lib\n"}))
+    expected = set()
+    for name in ("old", "new"):
+        mod = f"module {lib.path} // {name}\n"
+        pair = mod.encode(), zip_of(lib, {"go.mod": mod})
+        expected.add(pair)
+        mod_h1, zip_h1 = (pin(sandbox.data, key, content) for key, content in zip(keys, pair, strict=True))
+        files = {
+            "go.mod": f"module example.com/{name}\ngo 1.21\nrequire {lib.path} {lib.version}\n",
+            "go.sum": f"{lib.path} {lib.version} {zip_h1}\n{lib.path} {lib.version}/go.mod {mod_h1}\n",
+        }
+        added = await sandbox.p2pmods("projects", "add", cwd=write_files(sandbox.home / name, files), **private)
+        assert added.status == 0, added
+    manifest = sandbox.data / "modules" / manifest_name(lib)
+    manifest.parent.mkdir(parents=True, exist_ok=True)
+    manifest.write_bytes(sign_manifest(Manifest(lib, mod_h1, zip_h1), Ed25519PrivateKey.generate()).note)
+
+    assert f"nowhere else: {lib}\n" in (await sandbox.p2pmods("uninstall")).out
+    exported = await sandbox.p2pmods("export", drive, sandbox.data / "last-copies.sum", **private)
+    assert exported.status == 0, exported.err
+    other = drive / "moved-tags-1"
+    assert str(other) in exported.err
+    assert {tuple((root / key.url_path).read_bytes() for key in keys) for root in (drive, other)} == expected
+    assert [file.with_suffix(".mod").read_text() for file in drive.rglob("*.manifest")] == [mod]
+
+    for arguments in ((drive, "--trust-private"), (other,)):
+        imported = await other_machine.run("import", *arguments, "--offline", **private)
+        assert imported.status == 0, imported
+    why = json.loads((await other_machine.run("why", str(lib), "--json")).out)
+    assert len({file["h1"] for file in why["files"] + why["pinned"] if file["h1"]}) == 4
 
 
 def test_manifest_is_stored_next_to_the_files_of_its_version() -> None:
