@@ -25,6 +25,8 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.proxy.maintenance.limits import MaintenanceLimits
 from p2pmods.store.module_cache import ModuleCache
+from p2pmods.store.trust.evidence import Pin
+from p2pmods.store.trust.file_verification import ExpectedHash, admit
 from simulations.virtual.git_repos import GitHost, git
 from tests.builds.projects.samples import HASH, QUICK, add_project, project_files, write_files
 from tests.builds.replication.releases import WITH_GIT
@@ -35,6 +37,7 @@ from tests.polling import wait_until
 from tests.scripts import require_git
 from tests.sessions import command, go_sum
 from tests.store.module_caches import add_file, fill_module_cache
+from tests.store.samples import UPSTREAM, verified
 from tests.world import WIDGET, zip_h1
 
 pytestmark = pytest.mark.slow
@@ -330,6 +333,22 @@ async def test_after_a_moved_tag_each_go_sum_gets_its_own_content(world, cluster
             get = await command(node, sums)
             assert (await get(LIB, "zip")).content == content
         await cluster.stop(node)
+
+
+@pytest.mark.parametrize("has_moved", [True, False])
+async def test_commit_time_is_added_only_for_a_version_with_one_content(world, cluster, cache, settle, has_moved):
+    node = await start_with_copies(world, cluster, cache, LIB)
+    store, key, info = node.node.store, FileKey(LIB, FileKind.ZIP), FileKey(LIB, FileKind.INFO)
+    store.commit(verified(info, dated_info(LIB)), dated_info(LIB))
+    if has_moved:
+        world.publish(LIB, b"package lib // moved\n", recorded=False)
+        checked = verified(key, world.zips[LIB]).file
+        store.pinned.save(admit(checked, UPSTREAM, [ExpectedHash(checked.h1, Pin("go.sum"))]), world.zips[LIB])
+    await add_project(world, node, LIB, mode=via_git(cache))
+    await wait_until(lambda: LIB in zips(cache))
+    await settle()
+    assert cache.find(key).read_bytes() == world.zips[LIB]
+    assert cache.has(info) != has_moved
 
 
 @pytest.fixture

@@ -19,6 +19,8 @@ from p2pmods.protocol.replication.messages import ConfirmKept
 from p2pmods.protocol.replication.needs import Need
 from p2pmods.proxy.maintenance.upstream_probes import UpstreamProbes
 from p2pmods.store.deletion_rule import Demand, Worth
+from p2pmods.store.trust.evidence import Pin
+from p2pmods.store.trust.file_verification import ExpectedHash, admit
 from simulations.virtual.git_repos import git
 from tests.builds.projects.samples import add_project, project_files, wait_summary, write_files
 from tests.builds.replication.releases import WITH_GIT, release
@@ -35,6 +37,7 @@ from tests.mesh.private_modules import LIB, TEAM
 from tests.mesh.team.rotation import team_mesh
 from tests.polling import wait_until
 from tests.sessions import command, go_sum
+from tests.store.samples import UPSTREAM, content_of, verified
 from tests.world import WIDGET, noise
 
 pytestmark = pytest.mark.slow
@@ -187,6 +190,24 @@ async def test_full_nodes_do_not_rely_on_each_other_or_on_a_damaged_copy(world, 
     assert sum(has_copy(node, LIB) for node in holders) == 2
 
 
+async def test_a_copy_may_go_only_if_two_teammates_confirm_theirs(world, cluster, monkeypatch):
+    monkeypatch.setattr(confirmations, "Confirmations", created := Mock(wraps=confirmations.Confirmations))
+    ann = await start(cluster, "ann")
+    *_, anns_eviction = created.call_args.args
+    await add_project(world, ann, world.publish(LIB, recorded=False))
+    bob = await start(cluster, "bob", ann)
+    await start(cluster, "cy", ann, bob)
+    asker = confirmations.Confirmations(*created.call_args.args)
+    files = [(LIB_ZIP, go_sum(world, LIB).split()[2])]
+
+    async def confirmed():
+        return await asker.confirm(files)
+
+    assert await wait_until(confirmed) == set(files)
+    async with anns_eviction:  # Her catalog still lists the file, but only Bob confirms it.
+        assert await confirmed() == set()
+
+
 async def test_node_confirms_only_what_the_team_knows_and_nothing_while_it_evicts(world, cluster):
     world.publish(LIB, recorded=False), world.publish(NEW_LIB, recorded=False)
     ann = await start(cluster, "ann")
@@ -226,6 +247,20 @@ async def test_damaged_lists_do_not_cost_a_lone_developer_a_last_copy(world, clu
     ann = await cluster.start("ann", replicate="own", disk_limit=DiskLimit(50_000, None))
     await wait_summary(ann, lambda summary: summary["replication"]["last_copy_bytes"])
     assert (has_copy(ann, WIDGET), has_copy(ann, GADGET)) == (True, False)
+
+
+@pytest.mark.parametrize("is_damaged", [True, False])
+async def test_pinned_copy_without_a_project_is_protected_if_the_record_is_damaged(world, cluster, is_damaged):
+    ann = await cluster.start("ann", mesh=False, private="corp.example")
+    store, key = ann.node.store, FileKey(LIB, FileKind.MOD)
+    content = content_of(key)
+    checked = verified(key, content).file
+    store.pinned.save(admit(checked, UPSTREAM, [ExpectedHash(checked.h1, Pin("go.sum"))]), content)
+    await cluster.stop(ann)
+    if is_damaged:
+        (store.data / "last-needs.json").write_text("{")
+    ann = await cluster.start("ann", mesh=False, private="corp.example")
+    assert protected(ann) == ({LIB} if is_damaged else set())
 
 
 async def test_private_version_stays_if_the_proxy_has_other_content_under_its_name(world, cluster):

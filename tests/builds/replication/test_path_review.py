@@ -29,6 +29,13 @@ OWNED = ModuleVersion("example.com/lib", "v1.0.0")  # The projects are called ex
 SIBLING = ModuleVersion("corp.example/sibling", "v1.0.0")
 REMOTE = {".git/objects/.keep": "", ".git/config": '[remote "origin"]\n\turl = git@git.corp.example:shop.git\n'}
 CLONE = {"cache/vcs/1.info": f"git3:https://{SECRET.path}", "cache/vcs/1/objects/pack/1": ""}
+HOSTED_URL = "https://git.hosting.example/team/repository"
+HOSTED_CLONE = CLONE | {"cache/vcs/1.info": f"git3:{HOSTED_URL}"}
+HOSTED_INFO = {
+    f"cache/download/{SECRET.path}/@v/{SECRET.version}.info": json.dumps(
+        {"Version": SECRET.version, "Origin": {"VCS": "git", "URL": HOSTED_URL}}
+    )
+}
 NOT_IN_SUMDB = {"private": "corp.example", "no_proxy": "none", "no_sumdb": "corp.example"}
 
 
@@ -82,6 +89,8 @@ async def heard(world, node, *expected):
         pytest.param({}, {}, {SECRET, SIBLING, GADGET}, id="module path"),
         pytest.param(REMOTE, {}, {GADGET}, id="remote"),
         pytest.param({}, CLONE, {GADGET}, id="clone"),
+        pytest.param({}, HOSTED_CLONE | HOSTED_INFO, {GADGET}, id="vanity"),
+        pytest.param({}, HOSTED_CLONE, {SECRET, SIBLING, GADGET}, id="unrelated clone"),
         pytest.param(
             {"build.sh": "HOST=corp.example\nexport GOPRIVATE=$HOST/lib"}, {}, {SIBLING, GADGET}, id="script"
         ),
