@@ -26,6 +26,7 @@ from p2pmods.node.build_sumdb import SumdbParts, build_sumdb
 from p2pmods.node.build_upstream import UpstreamParts, build_upstream
 from p2pmods.node.handle import Node
 from p2pmods.node.node_file import NodeFile, remove_node_file, write_node_file
+from p2pmods.node.pending_saves import PendingSaves
 from p2pmods.node.status import StatusReporter
 from p2pmods.proxy.maintenance.upstream_probes import UpstreamProbes
 from p2pmods.store.deletion_rule import Backup
@@ -57,12 +58,14 @@ class NodeParts:
     sharing: SharingParts
     control: ControlParts
     api: ApiParts
+    saves: PendingSaves
 
 
 def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
     """Build a node without starting any task. Raises CannotListenForPeers.
 
-    `cleanup` closes the sockets to upstreams and peers. The caller must unwind it only after all tasks have ended.
+    `cleanup` saves the state files, and closes the sockets to upstreams and peers. The caller must unwind it only
+    after all tasks have ended.
     """
     # Two cycles: eviction asks the swarms which zips peers have, and the meshes serve what is fetched through them.
     core: CoreParts = build_core(context, lambda: ingest.disk_limiter.full_reason(), lambda: sharing.mesh_parts)
@@ -93,7 +96,10 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
     status: StatusReporter = StatusReporter(
         context, core, upstream, sumdb, ingest, fetch, sharing, control.go_sessions, api
     )
-    return NodeParts(context, core, upstream, sumdb, ingest, fetch, replication, sharing, control, api)
+    files = *core.privacy.files, fetch.used_files.file, replication.reports.last_copies.file
+    saves = PendingSaves(files, context.limits.projects.poll_interval)
+    cleanup.callback(saves.finish)
+    return NodeParts(context, core, upstream, sumdb, ingest, fetch, replication, sharing, control, api, saves)
 
 
 def _backups(
@@ -153,6 +159,7 @@ async def _start_background_tasks(parts: NodeParts) -> None:
     background, swarms = parts.context.background, parts.core.swarms
     background.start_soon(supervised, "network policy", parts.core.network.run)
     background.start_soon(supervised, "GONOPROXY guard", parts.core.gonoproxy_guard.run)
+    background.start_soon(supervised, "saving state files", parts.saves.run)
     await background.start(parts.ingest.maintenance.run)
     await parts.upstream.start(background)
     await background.start(supervised, "checksum database", parts.sumdb.client.run)

@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 import math
-import threading
 import time
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
-import structlog
 import trio
 
-from p2pmods.base.concurrency.backoff import FailureLog
 from p2pmods.base.concurrency.ticks import next_tick
-from p2pmods.base.errors import StoreError, describe_error
-from p2pmods.base.system.state_files import BrokenFile, DamagedFile, read_json
+from p2pmods.base.errors import StoreError
+from p2pmods.base.system.state_files import DamagedFile
 from p2pmods.builds.projects.known_project import distinct
 from p2pmods.builds.projects.last_needs import MERGED, PUBLISHED, Entry, LastNeeds, Owner, Sighting, State
-from p2pmods.config.state.secret_files import write_private_json
+from p2pmods.config.state.declared_files import DeclaredFile
+from p2pmods.config.state.state_file import StateFile
 from p2pmods.protocol.replication.needs import MAX_NAME, Need
 from p2pmods.store.deletion_rule import Demand, Interest
 
@@ -30,12 +28,8 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.registry import Projects
     from p2pmods.store.store import Store
 
-FILE_NAME: Final = "last-needs.json"
-MAX_FILE_SIZE: Final = 512 << 20  # bytes; room for a team that has used up its quota
 OWN_PUBLISHED: Final = Owner("", "", PUBLISHED)
 _POLLS_PER_SAVE: Final = 12  # while only the projects in sight change, which are saved elsewhere too
-
-log = structlog.get_logger()
 
 
 class KnownTeam(Protocol):
@@ -55,7 +49,7 @@ class KnownTeam(Protocol):
 
 
 class LastCopies:
-    """Keeps the `LastNeeds` up to date. Only a running node `saves` them.
+    """Keeps the `LastNeeds` up to date. Only a running node `saves` them, by flushing `file`.
 
     The methods are thread-safe. They block, and raise StoreError if the record or the index cannot be read.
     """
@@ -74,12 +68,11 @@ class LastCopies:
         self._projects = projects
         self._inventory = inventory
         self._saves = saves
-        self._lock = threading.Lock()
+        self.file = StateFile(store.data, DeclaredFile.LAST_NEEDS)
         self._record: LastNeeds | None = None
         self._saved: LastNeeds | None = None
         self._saved_at = -math.inf
         self._save_interval = 0.0
-        self._save_log = FailureLog("failed to save what the projects need; will retry")
 
     async def run(self, foreground: Foreground, interval: float) -> None:
         """Record each change of this machine's projects, before they can be forgotten. Runs until canceled."""
@@ -93,11 +86,12 @@ class LastCopies:
                     recorded = self._projects.version
                     with suppress(StoreError):  # Eviction reports it.
                         await trio.to_thread.run_sync(self.record)
+                    await trio.to_thread.run_sync(self.file.flush)
         finally:
-            with self._lock:
+            with self.file.lock:
                 self._save_interval = 0.0
                 if self._record is not None and self._is_save_due():
-                    self._save(self._record)
+                    self._save_later(self._record)
 
     def _is_save_due(self) -> bool:
         record, saved = self._record, self._saved
@@ -108,12 +102,12 @@ class LastCopies:
         return record.out_of_sight != saved.out_of_sight
 
     def record(self) -> LastNeeds:
-        """Return the record, including all that the node can see now."""
-        with self._lock:
+        """Return the record, including all that the node can see now. This writes nothing."""
+        with self.file.lock:
             before = self._record or self._read()
             self._record = before.after(self._look(), self._inventory.find)
             if self._is_save_due():
-                self._save(self._record)
+                self._save_later(self._record)
             return self._record
 
     def needed(self) -> frozenset[Need]:
@@ -184,14 +178,13 @@ class LastCopies:
         return sighting
 
     def _read(self) -> LastNeeds:
-        parse = partial(LastNeeds.from_json, share=self._projects.share)
-        try:
-            self._saved = read_json(self._store.data / FILE_NAME, MAX_FILE_SIZE, parse) or LastNeeds()
-        except DamagedFile as error:
-            log.warning("all cached modules now count as needed by a project", reason=str(error))
+        saved = self.file.load(partial(LastNeeds.from_json, share=self._projects.share))
+        if isinstance(self.file.damage, DamagedFile):
+            self.file.log_damage()
             return self._everything()
-        except BrokenFile as error:
-            raise StoreError(str(error)) from error
+        if self.file.damage is not None:
+            raise StoreError(str(self.file.damage))
+        self._saved = saved or LastNeeds()
         return self._saved
 
     def _everything(self) -> LastNeeds:
@@ -200,14 +193,10 @@ class LastCopies:
         needs = (Need(str(file.key), file.h1) for file in (*stored, *self._store.pinned.all_files()) if file.h1)
         return LastNeeds({Owner("", "", MERGED): Entry(_encodable(needs), State.WITHDRAWN)})
 
-    def _save(self, record: LastNeeds) -> None:
+    def _save_later(self, record: LastNeeds) -> None:
+        self.file.save_later(record.to_json)
+        self._saved = record
         self._saved_at = time.monotonic()
-        try:
-            write_private_json(self._store.data / FILE_NAME, record.to_json())
-        except OSError as error:
-            self._save_log.failed(describe_error(error))
-        else:
-            self._saved = record
 
 
 def _encodable(needs: Iterable[Need]) -> tuple[Need, ...]:

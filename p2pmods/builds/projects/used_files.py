@@ -10,22 +10,20 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-import structlog
 import trio
 
 from p2pmods.base.concurrency.ticks import next_tick
-from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.base.util.listeners import Listeners
 from p2pmods.builds.projects.location import UNKNOWN, Location, locate, real_path
 from p2pmods.builds.projects.module_graph import find_tool, graph_of, tool_files
 from p2pmods.builds.projects.project_read_threads import read_all
-from p2pmods.config.state.secret_files import write_private_json
+from p2pmods.config.state.declared_files import DeclaredFile
+from p2pmods.config.state.state_file import StateFile
 from p2pmods.config.values.private_lists import PrivateLists, decode_lists, encode_lists, without_goproxy
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.protocol.replication.needs import MAX_NAME, Need, parse_need
@@ -41,16 +39,12 @@ if TYPE_CHECKING:
     from p2pmods.proxy.ingest.fetch_result import FetchResult
     from p2pmods.store.module_cache import ModuleCache
 
-FILE_NAME: Final = "used.json"
-MAX_FILE_SIZE: Final = 64 << 20  # bytes
 MAX_FILES: Final = 50_000  # in all directories; beyond this, the least recently used ones are forgotten
 # A use is deleted only after commands have run on this many days since it expired, because the clock may be ahead.
 CONFIRMING_DAYS: Final = 7
 MAX_RUNNING_TOOLS: Final = 1000
 TOOL_TIMEOUT: Final = 60.0  # seconds after which a tool that is still running is assumed to have been built
 _DAY: Final = 86400  # seconds; a use is recorded to the day, so that repeating a command changes nothing
-
-log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +95,7 @@ class UsedFiles:
         # Called for each placeholder that a client on this machine receives, with its environment if that is known.
         self.on_placeholder: Listeners[[FileKey, Mapping[str, str] | None]] = Listeners()
         self._is_wanted = is_wanted
-        self._file = data / FILE_NAME
+        self.file = StateFile(data, DeclaredFile.USED)
         self._projects = projects
         self._module_cache = module_cache
         self._clock = clock
@@ -109,7 +103,7 @@ class UsedFiles:
         self._updating = trio.Lock()
         self._seen: dict[str, KnownProject] = {}
         self._exclusions = projects.exclusions
-        self._days: Mapping[tuple[Caller, Need], int] | None = None  # It is replaced, never changed.
+        self._days: Mapping[tuple[Caller, Need], int] | None = None  # replaced under `file.lock`, never changed
         self._served: dict[Session | None, dict[FileKey, str | None]] = {}
         self._tools: BoundedDict[Session, tuple[list[str], float]] = BoundedDict(MAX_RUNNING_TOOLS)
         self._found: deque[tuple[Caller, Need]] = deque(maxlen=MAX_FILES)  # from `record_cached_tools`
@@ -242,15 +236,13 @@ class UsedFiles:
         return is_first
 
     def _load(self) -> Mapping[tuple[Caller, Need], int]:
-        if self._days is None:
-            try:
-                self._days = self._with_locations(read_json(self._file, MAX_FILE_SIZE, _parse) or {})
-            except BrokenFile as error:
-                log.warning("failed to read the list of used modules; starting a new one", reason=str(error))
-                with suppress(OSError):
-                    error.back_up()
-                self._days = {}
-        return self._days
+        if (days := self._days) is not None:  # A reader need not wait for a save.
+            return days
+        with self.file.lock:
+            if self._days is None:
+                self._days = self._with_locations(self.file.load(_parse) or {})
+                self.file.log_damage()
+            return self._days
 
     def _with_locations(self, days: Mapping[tuple[Caller, Need], int]) -> dict[tuple[Caller, Need], int]:
         """Add the locations that an earlier release did not save."""
@@ -262,12 +254,10 @@ class UsedFiles:
     def _save(self, days: Mapping[tuple[Caller, Need], int]) -> None:
         newest = sorted(days.items(), key=lambda item: item[1])[-MAX_FILES:]
         shared: dict[Need, Need] = {}  # Most files are used in several directories, and need only one object.
-        self._days = {(caller, shared.setdefault(need, need)): day for (caller, need), day in newest}
-        self.version += 1
-        try:
-            write_private_json(self._file, _to_json(self._days))
-        except OSError as error:
-            log.warning("failed to save the list of used modules; changes will be lost on restart", reason=str(error))
+        with self.file.lock:
+            self._days = {(caller, shared.setdefault(need, need)): day for (caller, need), day in newest}
+            self.version += 1
+            self.file.save(_to_json(self._days))
 
 
 def _day(at: float) -> int:

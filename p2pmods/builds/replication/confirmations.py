@@ -94,6 +94,7 @@ class Confirmations:
     def _read_back(self, team: TeamNeeds, needs: Sequence[Need], kept: set[Need]) -> None:
         """Add the intact and protected files to `kept`. Only the team's own projects count, so others stay hidden."""
         protected = {need.name for need in team.needs_in(self._last_copies.record())}
+        self._last_copies.file.flush()  # The teammate is about to rely on this record.
         for need in dict.fromkeys(needs):
             stop_if_cancelled()
             key = need.key

@@ -37,22 +37,21 @@ When in doubt, everything is private: if the saved lists are unreadable or too n
 
 from __future__ import annotations
 
-import threading
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import structlog
 
 from p2pmods.base.concurrency.request_context import current_context, using_context
 from p2pmods.base.errors import StoreError
-from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.config.privacy.team_paths import SharedPaths
-from p2pmods.config.privacy.unchecked_paths import FIRMLY_WITHHELD_FILE_NAME, WITHHELD_FILE_NAME, UncheckedPaths
+from p2pmods.config.privacy.unchecked_paths import UncheckedPaths
 from p2pmods.config.settings.go_upstream import UpstreamChooser
-from p2pmods.config.state.secret_files import write_private_json
+from p2pmods.config.state.declared_files import DeclaredFile
+from p2pmods.config.state.state_file import StateFile
 from p2pmods.config.values.pattern_normalization import EMPTY_VALUES
 from p2pmods.config.values.private_lists import (
     EVERYTHING,
@@ -82,8 +81,6 @@ if TYPE_CHECKING:
     from p2pmods.go.gocmd.settings import GoSettings, GoValues
     from p2pmods.go.gomod.patterns import PathMatcher
 
-FILE_NAME: Final = "private.json"
-MAX_FILE_SIZE: Final = 64 << 20  # bytes
 MAX_REMEMBERED_LISTS: Final = 1000  # distinct saved lists; beyond this, every path is treated as private
 MAX_REQUESTED_PATHS: Final = 100_000  # paths remembered as public again; beyond this, all are forgotten
 MAX_PUBLIC_PATHS: Final = 100_000  # paths known to be public; beyond this, no more are recorded
@@ -191,18 +188,16 @@ class Privacy:
         self._settings = PrivateLists(config.private, config.no_proxy, config.no_sumdb)
         self._follows_gosumdb = config.origins["sumdb"].startswith(("go env", "default"))
         self.unchecked = UncheckedPaths(config.data)
-        self.withheld = UncheckedPaths(config.data, WITHHELD_FILE_NAME)
-        self._firmly_withheld = UncheckedPaths(config.data, FIRMLY_WITHHELD_FILE_NAME)
+        self.withheld = UncheckedPaths(config.data, DeclaredFile.WITHHELD)
+        self._firmly_withheld = UncheckedPaths(config.data, DeclaredFile.FIRMLY_WITHHELD)
         self._assumed_public: set[str] = set()
-        self._file = config.data / FILE_NAME
-        self._remembered: tuple[PrivateLists, ...] = (EVERYTHING,)  # the lists of all commands seen so far
-        self._damage: BrokenFile | None = None
-        try:
-            self._remembered = read_saved_lists(config.data)
-        except BrokenFile as error:
-            self._damage = error
-            if listen is not None:
-                log.warning("cannot read saved private patterns", reason=str(error))
+        self._file = StateFile(config.data, DeclaredFile.PRIVATE)
+        self._remembered = self._file.load(_parse_lists) or ()  # the lists of all commands seen so far
+        if self._file.damage is not None:
+            self._remembered += (EVERYTHING,)
+        self.files = self._file, self.unchecked.file, self.withheld.file, self._firmly_withheld.file
+        for file in self.files if self._is_running else ():
+            file.log_damage()
         readings = go.current()
         self._upstream = UpstreamChooser(config, listen or config.listen, readings[0])
         # `go` may be a wrapper script that reports settings that differ from Go's env files.
@@ -211,7 +206,6 @@ class Privacy:
         self._former_reading = self._reading  # the last one that had another upstream
         # The remembered lists and the node's own, ordered by when they were last in use.
         self._history = (*self._remembered, self._reading.lists[0])
-        self._write_lock = threading.Lock()
         self._requested: set[str] = set()  # the paths that the remembered lists no longer hide; see `record_request`
         self._public: set[str] = set()  # the paths that a pattern such as `*` does not hide; see `_is_exempt`
         self._not_exempt: set[str] = set()  # the paths that have been hidden because they were not in `_public`
@@ -547,7 +541,7 @@ class Privacy:
     def remember(self, client_lists: Sequence[PrivateLists]) -> None:
         """Save the private lists of a running command, so that they outlive it and survive a restart. Blocks."""
         client_lists = [lists for lists in client_lists if not lists.is_mark]
-        with self._write_lock:
+        with self._file.lock:
             self._move_to_end(client_lists)
             client_lists = [replace(lists, goproxy="") for lists in client_lists]
             new = tuple(lists for lists in client_lists if lists not in self._remembered)
@@ -558,13 +552,7 @@ class Privacy:
                 path for path in self._requested.copy() if any(lists.hides(path) for lists in client_lists)
             }
             if new:
-                try:
-                    if self._damage is not None and self._file.exists():
-                        self._damage.back_up()
-                    self._damage = None
-                    write_private_json(self._file, [lists.to_json() for lists in self._remembered])
-                except OSError as error:
-                    log.warning("failed to save private patterns; they last only until a restart", reason=str(error))
+                self._file.save([lists.to_json() for lists in self._remembered])
 
     @property
     def state(self) -> tuple[object, ...]:
@@ -576,8 +564,7 @@ class Privacy:
         """Return the status report: effective patterns, patterns only from clients, and invalid Go patterns."""
         readings, node_lists, upstream, *_ = self._current()
         problems = list(go_env_problems(readings[0])) if self._from_go else []
-        damages = self._damage, self.unchecked.damage, self.withheld.damage, self._firmly_withheld.damage
-        problems += [str(damage) for damage in damages if damage]
+        problems += [str(damage) for file in self.files if (damage := file.damage)]
         if not upstream.is_trusted and subtract_patterns(node_lists[0].private, node_lists[0].no_proxy):
             problems.append(str(self._upstream.distrust_problem()))
         remembered = dict.fromkeys(str(lists.private) for lists in self._remembered)
@@ -748,6 +735,12 @@ def _applying(decision: PrivacyDecision) -> AbstractContextManager[None]:
 
 def read_saved_lists(data: Path) -> tuple[PrivateLists, ...]:
     """Return the client lists that earlier runs have saved. Raises BrokenFile."""
-    hint = "repair it and restart the node; meanwhile each module counts as private until a command requests it"
-    saved = read_json(data / FILE_NAME, MAX_FILE_SIZE, lambda table: [*map(PrivateLists.from_json, table)], hint=hint)
-    return tuple(saved or ())
+    file = StateFile(data, DeclaredFile.PRIVATE)
+    saved = file.load(_parse_lists)
+    if file.damage is not None:
+        raise file.damage
+    return saved or ()
+
+
+def _parse_lists(saved: Any) -> tuple[PrivateLists, ...]:
+    return tuple(map(PrivateLists.from_json, saved))

@@ -10,51 +10,37 @@ proxy either.
 
 from __future__ import annotations
 
-import threading
 from itertools import accumulate
 from typing import TYPE_CHECKING, Final
 
-import structlog
-
 from p2pmods.base.errors import InvalidPath
-from p2pmods.base.system.state_files import BrokenFile, Invalid, read_json
+from p2pmods.base.system.state_files import Invalid
 from p2pmods.base.util.listeners import Listeners
-from p2pmods.config.state.secret_files import write_private_json
+from p2pmods.config.state.declared_files import DeclaredFile
+from p2pmods.config.state.state_file import StateFile
 from p2pmods.go.gomod.paths import check_path
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
-FILE_NAME: Final = "unchecked.json"
-WITHHELD_FILE_NAME: Final = "doubtful.json"
-FIRMLY_WITHHELD_FILE_NAME: Final = "cloned.json"
-MAX_FILE_SIZE: Final = 64 << 20  # bytes
 MAX_PATHS: Final = 100_000  # beyond this, every path counts as unchecked
 _ALL: Final = frozenset("*")
 
-log = structlog.get_logger()
-
 
 class UncheckedPaths:
-    """A thread-safe set of paths. If the file has `damage`, it is left alone and every path counts as unchecked.
+    """A thread-safe set of paths. If its `file` is damaged, it is left alone and every path counts as unchecked.
 
     Whenever the set changes, so does `version`, and `on_change` is notified in the same thread.
     """
 
-    def __init__(self, data: Path, name: str = FILE_NAME) -> None:
-        self._file = data / name
-        self._write_lock = threading.Lock()
-        self._paths = _ALL
+    def __init__(self, data: Path, declared: DeclaredFile = DeclaredFile.UNCHECKED) -> None:
+        self.file = StateFile(data, declared)
+        saved = self.file.load(_parse) or frozenset()
+        self._paths = _ALL if self.file.damage or saved >= _ALL else saved
         self._released: set[str] = set()
         self.version = 0
         self.on_change: Listeners[[]] = Listeners()
-        self.damage: BrokenFile | None = None
-        hint = "repair it and restart the node; meanwhile a module is verified only once `go` looks it up"
-        try:
-            self._paths = read_json(self._file, MAX_FILE_SIZE, _parse, hint=hint) or frozenset()
-        except BrokenFile as error:
-            self.damage = error
 
     def matches(self, path: str) -> bool:
         """Return whether `path` is in the set, or is below a path that is and so would reveal it."""
@@ -74,13 +60,13 @@ class UncheckedPaths:
     def add(self, paths: Iterable[str]) -> None:
         """Add and save `paths`. Blocks."""
         paths = list(filter(_is_valid, paths))  # A go.sum may have anything.
-        with self._write_lock:
+        with self.file.lock:
             if all(map(self.has, paths)):
                 return
             if self._paths != _ALL:
                 combined = self.all().union(paths)
                 self._paths = combined if len(combined) <= MAX_PATHS else _ALL
-                self._save()
+                self.file.save(sorted(self._paths))
             self._released.difference_update(paths)
             self._changed()
 
@@ -93,20 +79,14 @@ class UncheckedPaths:
 
     def save_releases(self) -> None:
         """Make the releases last, for paths that may never get a record. Blocks."""
-        with self._write_lock:
+        with self.file.lock:
             if not self._paths.isdisjoint(self._released):
                 self._paths = self.all()
-                self._save()
+                self.file.save(sorted(self._paths), may_be_lost=True)
 
     def _changed(self) -> None:
         self.version += 1
         self.on_change.notify()
-
-    def _save(self) -> None:
-        try:
-            write_private_json(self._file, sorted(self._paths))
-        except OSError as error:
-            log.warning("failed to save withheld module paths; a restart forgets them", reason=str(error))
 
 
 def _is_valid(path: str) -> bool:

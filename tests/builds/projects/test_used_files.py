@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import random
+import threading
 
 import pytest
 import trio
@@ -87,7 +88,7 @@ async def test_repeated_command_writes_nothing_and_no_password_is_saved(tmp_path
     await laptop.serve(1, "shop", private)
     version = laptop.used.version
     await laptop.serve(1, "shop", private)
-    assert (laptop.used.version, "secret" in (tmp_path / used_files.FILE_NAME).read_text()) == (version, False)
+    assert (laptop.used.version, "secret" in (tmp_path / "used.json").read_text()) == (version, False)
     laptop.restart()
     assert laptop.used.recent()[0][0].private[0].hides("corp.example/lib")
 
@@ -99,7 +100,7 @@ async def test_use_from_before_the_consent_is_kept_but_never_announced(tmp_path)
     laptop.has_consent = True
     laptop.restart()
     assert (laptop.announced(), laptop.kept()) == (set(), {1})
-    assert [item["days"] for item in json.loads((tmp_path / used_files.FILE_NAME).read_text())] == [{}]
+    assert [item["days"] for item in json.loads((tmp_path / "used.json").read_text())] == [{}]
 
 
 @pytest.mark.parametrize("has_consent", [False, True])
@@ -124,11 +125,30 @@ async def test_oldest_uses_are_forgotten_beyond_the_limit(tmp_path, monkeypatch)
 
 @pytest.mark.parametrize("text", ["{", "[1]", '[{"directory": "", "private": [], "days": {"../x 0 ": 1}}]'])
 async def test_damaged_file_is_replaced(tmp_path, text):
-    await trio.Path(tmp_path / used_files.FILE_NAME).write_text(text)
+    await trio.Path(tmp_path / "used.json").write_text(text)
     laptop = Laptop(tmp_path)
     await laptop.serve(1, "shop")
     laptop.restart()
     assert laptop.announced() == {1}
+
+
+async def test_a_slow_first_reader_does_not_undo_a_newer_use(tmp_path, monkeypatch):
+    laptop = Laptop(tmp_path)
+    is_loading, is_served = threading.Event(), threading.Event()
+
+    def locate_slowly(*_):
+        if not is_loading.is_set():
+            is_loading.set()
+            is_served.wait(0.2)  # This times out if the writer waits for the reader, as it should.
+        return {}
+
+    monkeypatch.setattr(used_files, "read_all", locate_slowly)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(trio.to_thread.run_sync, laptop.used.recent)
+        await trio.to_thread.run_sync(is_loading.wait)
+        await laptop.serve(1, "shop")
+        is_served.set()
+    assert laptop.kept() == {1}
 
 
 async def test_uses_of_a_withheld_project_stay_unknown_if_the_project_list_is_lost(tmp_path):

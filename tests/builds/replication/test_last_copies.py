@@ -10,8 +10,10 @@ import pytest
 import trio
 
 from p2pmods.base.errors import PeerError, StoreError
-from p2pmods.builds.projects import inventory, last_copies
+from p2pmods.base.system.state_files import BrokenFile
+from p2pmods.builds.projects import inventory
 from p2pmods.builds.replication import confirmations, team_needs
+from p2pmods.config.state import state_file
 from p2pmods.config.values.values import DiskLimit
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node import build_ingest, build_replication
@@ -292,10 +294,10 @@ async def test_eviction_names_no_formerly_private_path_to_another_proxy(world, c
 
 
 async def test_unreadable_record_is_not_taken_for_an_empty_one(world, monkeypatch):
-    def fail(path, *_):
-        raise last_copies.BrokenFile(path, "input/output error", "")
+    def fail(path, *_, **__):
+        raise BrokenFile(path, "input/output error", "")
 
-    monkeypatch.setattr(last_copies, "read_json", fail)
+    monkeypatch.setattr(state_file, "read_json", fail)
     async with world.node() as node:
         with pytest.raises(StoreError, match="input/output"):
             node.node.commands.projects.last_copies.interest({})

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from p2pmods.config.privacy.privacy import FILE_NAME
 from p2pmods.config.state.secret_files import write_private_json
 from p2pmods.config.values.private_lists import lists_from_go_env
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
@@ -73,7 +72,7 @@ async def test_evidence_spreads_through_the_go_mod_files_of_verified_modules(wor
 
 async def test_a_record_of_go_lifts_only_the_broad_patterns_of_earlier_commands(world, cache):
     async with world.node() as node:
-        saved = node.node.store.data / FILE_NAME
+        saved = node.node.store.data / "private.json"
     write_private_json(saved, [lists_from_go_env({"GONOSUMDB": pattern}).to_json() for pattern in ("*", DEEP.path)])
     for module in (WIDGET, DEEP):
         write(world, f"sumdb/{world.log.name}/lookup/{module.path}@v0.1.0", b"")
