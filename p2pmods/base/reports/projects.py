@@ -33,7 +33,7 @@ class WithheldReport(TypedDict):
     """Why background work withholds paths of the project in `directory`."""
 
     directory: str
-    paths: int  # those with this reason
+    paths: int  # those that the same command releases
     example: str
     reason: str  # a `Reason`, "goproxy" if the node cannot follow the project's list, or "unknown" if it is stopped
     patterns: list[str]  # what GOPRIVATE lacks, if only a pattern ends the reason

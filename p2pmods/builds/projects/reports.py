@@ -292,7 +292,7 @@ def _withholding(project: KnownProject, reasons: Mapping[str, str]) -> WithheldR
         patterns = {next((str(item) for item in scripted if item.matches(path)), path) for path in paths}
     return {
         "directory": project.directory,
-        "paths": len(paths),
+        "paths": len(paths) if patterns else len(reasons),
         "example": paths[0],
         "reason": reason,
         "patterns": sorted(patterns)[:MAX_PATTERNS],
