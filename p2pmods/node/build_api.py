@@ -15,7 +15,7 @@ from p2pmods.base.httpd.browser_guard import allowed_hosts
 from p2pmods.base.httpd.certificate import ServerCertificate
 from p2pmods.base.httpd.server import Server
 from p2pmods.base.util.addresses import join_host_port
-from p2pmods.builds.projects.direct_files import GoRoutes
+from p2pmods.builds.projects.go_cache.direct_files import GoRoutes
 from p2pmods.builds.sessions.build_cache_subscriber import BuildCacheSubscriber
 from p2pmods.builds.sessions.build_watcher import BuildWatcher
 from p2pmods.builds.sessions.outage_count import OutageCount

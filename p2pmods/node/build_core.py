@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from p2pmods.base.concurrency.deferred_writes import DeferredWrites
 from p2pmods.base.concurrency.foreground import Foreground
 from p2pmods.base.system.ci import is_ci_job
-from p2pmods.builds.projects.registry import Projects
+from p2pmods.builds.projects.known.registry import Projects
 from p2pmods.builds.sessions.session import SessionRegistry
 from p2pmods.config.privacy.privacy import Privacy
 from p2pmods.config.settings.changed_settings import ChangedSettings

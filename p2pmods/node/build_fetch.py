@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pmods.builds.projects.reports import users_of
-from p2pmods.builds.projects.used_files import UsedFiles
+from p2pmods.builds.projects.retention.used_files import UsedFiles
 from p2pmods.config.privacy.privacy import current_decision
 from p2pmods.config.settings.network_policy import Purpose
 from p2pmods.proxy.fetch.bucket_modules import BucketModules
@@ -35,7 +35,7 @@ from p2pmods.proxy.fetch.withdrawals import Withdrawals
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from p2pmods.builds.projects.registry import Projects
+    from p2pmods.builds.projects.known.registry import Projects
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_ingest import IngestParts

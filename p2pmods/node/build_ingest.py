@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from p2pmods.builds.projects.large_graphs import LargeGraphs
-from p2pmods.builds.projects.path_review import PathReview
+from p2pmods.builds.projects.retention.large_graphs import LargeGraphs
+from p2pmods.builds.projects.review.path_review import PathReview
 from p2pmods.node import open_files
 from p2pmods.proxy.ingest.deferred_proofs import DeferredProofs
 from p2pmods.proxy.ingest.ingester import Ingester

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from p2pmods.builds.projects.known_caches import CommandCaches, known_caches
+from p2pmods.builds.projects.go_cache.known_caches import CommandCaches, known_caches
 from p2pmods.proxy.maintenance.deduplication import Deduplicator
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from p2pmods.builds.projects.registry import Projects
+    from p2pmods.builds.projects.known.registry import Projects
     from p2pmods.builds.sessions.session import Session
     from p2pmods.node.build_core import CoreParts, NodeContext
 

@@ -8,9 +8,9 @@ import time
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from p2pmods.builds.projects.known.registry import BuildSettings, Projects
 from p2pmods.builds.projects.limits import ProjectLimits
-from p2pmods.builds.projects.needs import Needs
-from p2pmods.builds.projects.registry import BuildSettings, Projects
+from p2pmods.builds.projects.requirements.needs import Needs
 from p2pmods.builds.replication.team import read_catalogs, write_catalogs
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.mesh.team.roster import Roster, read_roster, write_roster

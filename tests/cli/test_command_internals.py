@@ -20,7 +20,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.base.errors import UsageError, UserError
-from p2pmods.builds.projects.required_files import find_required_files
+from p2pmods.builds.projects.requirements.required_files import find_required_files
 from p2pmods.cli.client.control_api import RunningNode, find_node, read_node_file
 from p2pmods.cli.client.limits import CommandLimits
 from p2pmods.cli.client.node_lease import _wait_ready, node_command

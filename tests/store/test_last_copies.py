@@ -13,8 +13,8 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.base.errors import StoreError
-from p2pmods.builds.projects.cache_writer import CacheWriter
-from p2pmods.builds.projects.inventory import Inventory
+from p2pmods.builds.projects.go_cache.cache_writer import CacheWriter
+from p2pmods.builds.projects.retention.inventory import Inventory
 from p2pmods.config.policy.marks import VersionRefused
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.node.control.last_copy_report import last_copy_report
@@ -75,7 +75,7 @@ def fail_with_io_error(*_args):
 def synced(monkeypatch):
     """Record the inode of each file and directory that is synced."""
     inodes = []
-    for module in ("base.system.files", "store.datadir.fs", "builds.projects.cache_writer"):
+    for module in ("base.system.files", "store.datadir.fs", "builds.projects.go_cache.cache_writer"):
         monkeypatch.setattr(f"p2pmods.{module}.sync", lambda descriptor: inodes.append(os.fstat(descriptor).st_ino))
     return inodes
 

@@ -26,13 +26,13 @@ from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import UserError
 from p2pmods.base.system.file_watch import change_stamp
 from p2pmods.base.system.files import modified_at
-from p2pmods.builds.projects.location import Location, locate, real_path
-from p2pmods.builds.projects.privacy_hints import read_hints
+from p2pmods.builds.projects.git.location import Location, locate, real_path
+from p2pmods.builds.projects.git.repository import Repository
+from p2pmods.builds.projects.known.privacy_hints import read_hints
 from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
-from p2pmods.builds.projects.repository import Repository
 from p2pmods.builds.projects.repository_needs import BATCH_SIZE, Checkout, CommitCache, Round
-from p2pmods.builds.projects.required_files import installed_go
-from p2pmods.builds.projects.working_tree import TreeParser, read_working_tree, watched_files
+from p2pmods.builds.projects.requirements.required_files import installed_go
+from p2pmods.builds.projects.requirements.working_tree import TreeParser, read_working_tree, watched_files
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gocmd.settings import GoSettings
 
@@ -40,9 +40,9 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 
     from p2pmods.base.concurrency.foreground import Foreground
+    from p2pmods.builds.projects.known.registry import KnownProject, Projects
     from p2pmods.builds.projects.limits import ProjectLimits
-    from p2pmods.builds.projects.registry import KnownProject, Projects
-    from p2pmods.builds.projects.working_tree import Parsed, WorkingTree
+    from p2pmods.builds.projects.requirements.working_tree import Parsed, WorkingTree
     from p2pmods.go.gocmd.toolchain_selection import LocalGo
 
 NOT_RESPONDING: Final = "its directory is not responding"

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Final, Protocol
 from p2pmods.base.errors import StoreError
 from p2pmods.base.util.repositories import ACTIVE, describe, repository_rows
 from p2pmods.builds.projects.gaps import Progress, gap_reports
-from p2pmods.builds.projects.known_project import UNREAD
+from p2pmods.builds.projects.known.known_project import UNREAD
 from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
-from p2pmods.builds.projects.withheld_reasons import Reason
+from p2pmods.builds.projects.review.withheld_reasons import Reason
 from p2pmods.config.values.private_lists import narrow
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.protocol.replication.needs import Need
@@ -36,12 +36,12 @@ if TYPE_CHECKING:
         VanishedVersion,
         WithheldReport,
     )
-    from p2pmods.builds.projects.direct_files import GoRoutes
     from p2pmods.builds.projects.follower import Follower
-    from p2pmods.builds.projects.inventory import Inventory
-    from p2pmods.builds.projects.last_copies import LastCopies
-    from p2pmods.builds.projects.registry import KnownProject, Projects
-    from p2pmods.builds.projects.used_files import UsedFiles
+    from p2pmods.builds.projects.go_cache.direct_files import GoRoutes
+    from p2pmods.builds.projects.known.registry import KnownProject, Projects
+    from p2pmods.builds.projects.retention.inventory import Inventory
+    from p2pmods.builds.projects.retention.last_copies import LastCopies
+    from p2pmods.builds.projects.retention.used_files import UsedFiles
     from p2pmods.config.values.private_lists import PrivateLists
     from p2pmods.go.gocmd.build_mode import BuildMode
     from p2pmods.go.gomod.module import FileKey, ModuleVersion

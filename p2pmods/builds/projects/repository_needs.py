@@ -27,21 +27,21 @@ import trio
 
 from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.errors import UserError
-from p2pmods.builds.projects.commits import CommitReader
-from p2pmods.builds.projects.committed_needs import MAX_REST, RestCollector, needs_in, pinned_toolchains
-from p2pmods.builds.projects.refs import next_to_merge, old_tags, superseded_tags, tags_at, worth_keeping
-from p2pmods.builds.projects.registry import Committed
+from p2pmods.builds.projects.git.commits import CommitReader
+from p2pmods.builds.projects.git.refs import next_to_merge, old_tags, superseded_tags, tags_at, worth_keeping
+from p2pmods.builds.projects.known.registry import Committed
+from p2pmods.builds.projects.requirements.committed_needs import MAX_REST, RestCollector, needs_in, pinned_toolchains
 from p2pmods.protocol.replication.needs import MAX_NEEDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
-    from p2pmods.builds.projects.commits import TrackedModule
+    from p2pmods.builds.projects.git.commits import TrackedModule
+    from p2pmods.builds.projects.git.location import Location
+    from p2pmods.builds.projects.git.refs import Ref
+    from p2pmods.builds.projects.git.repository import Repository
+    from p2pmods.builds.projects.known.registry import KnownProject, Projects
     from p2pmods.builds.projects.limits import ProjectLimits
-    from p2pmods.builds.projects.location import Location
-    from p2pmods.builds.projects.refs import Ref
-    from p2pmods.builds.projects.registry import KnownProject, Projects
-    from p2pmods.builds.projects.repository import Repository
     from p2pmods.go.gocmd.toolchain_pin import ToolchainPin
     from p2pmods.go.gocmd.toolchain_selection import LocalGo
     from p2pmods.go.gomod.go_line import GoLine

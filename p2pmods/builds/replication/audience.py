@@ -15,8 +15,8 @@ from p2pmods.builds.replication.team_needs import team_key
 from p2pmods.config.values.team_patterns import NO_PATTERNS, join_patterns, subtract_patterns
 
 if TYPE_CHECKING:
-    from p2pmods.builds.projects.location import Location
-    from p2pmods.builds.projects.registry import Projects
+    from p2pmods.builds.projects.git.location import Location
+    from p2pmods.builds.projects.known.registry import Projects
     from p2pmods.config.privacy.team_paths import SharedPaths
 
 

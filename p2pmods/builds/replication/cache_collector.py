@@ -17,8 +17,8 @@ from p2pmods.base.concurrency.request_context import FetchPurpose
 from p2pmods.base.errors import P2pmodsError, Refused, describe_error
 from p2pmods.base.system.files import modified_at, read_regular
 from p2pmods.base.util.bounded_dict import BoundedDict
-from p2pmods.builds.projects.cache_writer import read_chunks
-from p2pmods.builds.projects.clone_infos import is_branch_tip, read_infos
+from p2pmods.builds.projects.go_cache.cache_writer import read_chunks
+from p2pmods.builds.projects.go_cache.clone_infos import is_branch_tip, read_infos
 from p2pmods.go.gomod.info import MAX_INFO, parse_info
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.go.gomod.version_query import may_move
@@ -32,9 +32,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
     from pathlib import Path
 
-    from p2pmods.builds.projects.inventory import Inventory
     from p2pmods.builds.projects.limits import ProjectLimits
-    from p2pmods.builds.projects.path_review import PathReview
+    from p2pmods.builds.projects.retention.inventory import Inventory
+    from p2pmods.builds.projects.review.path_review import PathReview
     from p2pmods.builds.replication.cache_needs import CacheNeeds
     from p2pmods.config.privacy.privacy import Privacy, PrivacyDecision
     from p2pmods.go.gomod.module import ModuleVersion

@@ -25,7 +25,7 @@ import trio
 from p2pmods.base.concurrency.race import Attempt, race
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import P2pmodsError, StoreError, describe_error
-from p2pmods.builds.projects.cache_writer import CacheBeingCleaned, CacheWriter, read_chunks
+from p2pmods.builds.projects.go_cache.cache_writer import CacheBeingCleaned, CacheWriter, read_chunks
 from p2pmods.builds.sessions.client_process import is_cleaning_module_cache
 from p2pmods.config.policy.marks import VersionRefused
 from p2pmods.config.state.off_record import is_off
@@ -36,10 +36,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
     from pathlib import Path
 
-    from p2pmods.builds.projects.cache_history import CacheHistory, CacheRecord
-    from p2pmods.builds.projects.inventory import Inventory
+    from p2pmods.builds.projects.go_cache.cache_history import CacheHistory, CacheRecord
+    from p2pmods.builds.projects.known.registry import Projects
     from p2pmods.builds.projects.limits import ProjectLimits
-    from p2pmods.builds.projects.registry import Projects
+    from p2pmods.builds.projects.retention.inventory import Inventory
     from p2pmods.builds.replication.cache_collector import CacheCollector
     from p2pmods.builds.replication.cache_needs import CacheNeeds, NeededVersion
     from p2pmods.builds.replication.cache_observer import CacheObserver

@@ -7,7 +7,7 @@ from functools import cache
 from typing import TYPE_CHECKING
 
 from p2pmods.builds.projects.follower import NOT_RESPONDING
-from p2pmods.builds.projects.module_graph import graph_of
+from p2pmods.builds.projects.requirements.module_graph import graph_of
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gomod.semver import sort_key
 from p2pmods.store.module_cache import ModuleCache
@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
     from pathlib import Path
 
-    from p2pmods.builds.projects.direct_files import GoRoutes
-    from p2pmods.builds.projects.registry import KnownProject, Projects
+    from p2pmods.builds.projects.go_cache.direct_files import GoRoutes
+    from p2pmods.builds.projects.known.registry import KnownProject, Projects
     from p2pmods.config.values.private_lists import PrivateLists
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.go.gomod.patterns import Patterns

@@ -1,4 +1,4 @@
-"""Looks at Go's module caches, and keeps their history up to date. See `p2pmods.builds.projects.cache_history`."""
+"""Looks at Go's module caches, and keeps their history up to date. See `p2pmods.builds.projects.go_cache.cache_history`."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.system.files import modified_at
-from p2pmods.builds.projects.cache_history import CacheHistory
-from p2pmods.builds.projects.direct_files import GoRoute
+from p2pmods.builds.projects.go_cache.cache_history import CacheHistory
+from p2pmods.builds.projects.go_cache.direct_files import GoRoute
 from p2pmods.builds.replication.cache_needs import CacheNeeds, find_cache_needs
 from p2pmods.config.values.private_lists import command_lists
 from p2pmods.go.gocmd.settings import GoSettings
@@ -20,12 +20,12 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from pathlib import Path
 
-    from p2pmods.builds.projects.cache_history import CacheRecord
-    from p2pmods.builds.projects.direct_files import GoRoutes
     from p2pmods.builds.projects.follower import Follower
-    from p2pmods.builds.projects.placeholders import PlaceholderCleaner
-    from p2pmods.builds.projects.registry import Projects
-    from p2pmods.builds.projects.used_files import UsedFiles
+    from p2pmods.builds.projects.go_cache.cache_history import CacheRecord
+    from p2pmods.builds.projects.go_cache.direct_files import GoRoutes
+    from p2pmods.builds.projects.go_cache.placeholders import PlaceholderCleaner
+    from p2pmods.builds.projects.known.registry import Projects
+    from p2pmods.builds.projects.retention.used_files import UsedFiles
     from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.go.gocmd.arguments import GoCommand
     from p2pmods.proxy.ingest.fetch_result import FetchResult

@@ -16,7 +16,7 @@ import trio
 
 from p2pmods.base.concurrency.supervision import stop_if_cancelled
 from p2pmods.base.errors import MalformedData, PeerError, StoreError
-from p2pmods.builds.projects.last_needs import State
+from p2pmods.builds.projects.retention.last_needs import State
 from p2pmods.builds.replication.team_needs import TeamNeeds
 from p2pmods.protocol.replication.messages import MAX_CONFIRMED, ConfirmKept, KeptFiles
 from p2pmods.protocol.replication.needs import Need, parse_need
@@ -26,7 +26,7 @@ from p2pmods.protocol.transfer.messages import BUSY
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
-    from p2pmods.builds.projects.last_copies import LastCopies
+    from p2pmods.builds.projects.retention.last_copies import LastCopies
     from p2pmods.builds.replication.exchange import CatalogExchange
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.links.incoming_request import PeerRequest

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.builds.projects.location import Location
-    from p2pmods.builds.projects.registry import Projects
-    from p2pmods.builds.projects.used_files import UsedFiles
+    from p2pmods.builds.projects.git.location import Location
+    from p2pmods.builds.projects.known.registry import Projects
+    from p2pmods.builds.projects.retention.used_files import UsedFiles
     from p2pmods.config.privacy.privacy import Privacy, PrivacyDecision
     from p2pmods.config.values.private_lists import PrivateLists
     from p2pmods.protocol.replication.needs import Need

@@ -32,8 +32,8 @@ from p2pmods.base.concurrency.supervision import open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import StoreError
 from p2pmods.builds.projects.gaps import Progress
-from p2pmods.builds.projects.known_project import UNREAD, distinct
-from p2pmods.builds.projects.large_graphs import is_large
+from p2pmods.builds.projects.known.known_project import UNREAD, distinct
+from p2pmods.builds.projects.retention.large_graphs import is_large
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.go.gomod.semver import is_pseudo_version, sort_key
@@ -47,10 +47,10 @@ if TYPE_CHECKING:
 
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.base.problems import Problem
-    from p2pmods.builds.projects.inventory import Inventory, KeptFile
+    from p2pmods.builds.projects.known.registry import KnownProject, Projects
     from p2pmods.builds.projects.limits import ProjectLimits
-    from p2pmods.builds.projects.path_review import PathReview
-    from p2pmods.builds.projects.registry import KnownProject, Projects
+    from p2pmods.builds.projects.retention.inventory import Inventory, KeptFile
+    from p2pmods.builds.projects.review.path_review import PathReview
     from p2pmods.builds.replication.copier import Copier
     from p2pmods.builds.replication.extras import Extras
     from p2pmods.builds.replication.gate import CopyGate

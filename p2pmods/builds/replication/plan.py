@@ -8,8 +8,8 @@ from functools import cache, cached_property, partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from p2pmods.builds.projects.known_project import distinct
-from p2pmods.builds.projects.last_copies import OWN_PUBLISHED
+from p2pmods.builds.projects.known.known_project import distinct
+from p2pmods.builds.projects.retention.last_copies import OWN_PUBLISHED
 from p2pmods.builds.replication.audience import Audience
 from p2pmods.builds.replication.bundles import Bundle, fit
 from p2pmods.builds.replication.team_needs import member_name, needs_to_pass_on, select_irreplaceable, sets_to_pass_on
@@ -33,10 +33,10 @@ if TYPE_CHECKING:
 
     from p2pmods.base.reports.projects import CopiesReport
     from p2pmods.builds.projects.follower import Follower
-    from p2pmods.builds.projects.inventory import Inventory, KeptFile
-    from p2pmods.builds.projects.last_copies import LastCopies
-    from p2pmods.builds.projects.last_needs import LastNeeds
-    from p2pmods.builds.projects.registry import KnownProject, Projects
+    from p2pmods.builds.projects.known.registry import KnownProject, Projects
+    from p2pmods.builds.projects.retention.inventory import Inventory, KeptFile
+    from p2pmods.builds.projects.retention.last_copies import LastCopies
+    from p2pmods.builds.projects.retention.last_needs import LastNeeds
     from p2pmods.builds.replication.extras import Extras
     from p2pmods.builds.replication.toolchains import Toolchains
     from p2pmods.config.privacy.privacy import Privacy

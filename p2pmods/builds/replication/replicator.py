@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 
     from p2pmods.base.problems import Problem
     from p2pmods.base.reports.projects import CopiesReport, TeamUseReport
+    from p2pmods.builds.projects.known.registry import KnownProject
     from p2pmods.builds.projects.limits import ProjectLimits
-    from p2pmods.builds.projects.registry import KnownProject
     from p2pmods.builds.replication.copier import Copier
     from p2pmods.builds.replication.exchange import CatalogExchange
     from p2pmods.builds.replication.gate import CopyGate

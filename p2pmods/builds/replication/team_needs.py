@@ -12,8 +12,8 @@ import hashlib
 from collections import defaultdict
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.builds.projects import last_needs
-from p2pmods.builds.projects.last_needs import ANY_MEMBER, INHERITED, Owner, State
+from p2pmods.builds.projects.retention import last_needs
+from p2pmods.builds.projects.retention.last_needs import ANY_MEMBER, INHERITED, Owner, State
 from p2pmods.builds.replication.team import read_catalogs
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.replication.catalogs import ProjectSet, keepers
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
     from pathlib import Path
 
-    from p2pmods.builds.projects.last_needs import LastNeeds, Sighting
+    from p2pmods.builds.projects.retention.last_needs import LastNeeds, Sighting
     from p2pmods.builds.replication.team import Team
     from p2pmods.config.state.joined_swarms import PrivateSwarm
     from p2pmods.protocol.replication.catalogs import Catalogs

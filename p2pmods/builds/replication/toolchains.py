@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from p2pmods.base.errors import UserError
 from p2pmods.base.system.file_watch import change_stamp
 from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
-from p2pmods.builds.projects.required_files import installed_go, toolchain_zip
+from p2pmods.builds.projects.requirements.required_files import installed_go, toolchain_zip
 from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gocmd.run_go import find_go
 from p2pmods.go.gocmd.settings import GoSettings, env_file
@@ -27,9 +27,9 @@ from p2pmods.protocol.replication.needs import Need
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
-    from p2pmods.builds.projects.inventory import KeptFile
+    from p2pmods.builds.projects.known.registry import Projects
     from p2pmods.builds.projects.limits import ProjectLimits
-    from p2pmods.builds.projects.registry import Projects
+    from p2pmods.builds.projects.retention.inventory import KeptFile
     from p2pmods.go.gocmd.build_mode import BuildMode
     from p2pmods.go.gocmd.toolchain_selection import LocalGo
     from p2pmods.go.gomod.go_line import GoLine

@@ -31,8 +31,8 @@ from p2pmods.store.trust.evidence import SourceKind
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.builds.projects.last_copies import LastCopies
-    from p2pmods.builds.projects.registry import Projects
+    from p2pmods.builds.projects.known.registry import Projects
+    from p2pmods.builds.projects.retention.last_copies import LastCopies
     from p2pmods.builds.replication.gate import CopyGate
     from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.config.settings.network_policy import NetworkPolicy

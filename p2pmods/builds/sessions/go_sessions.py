@@ -30,10 +30,10 @@ from p2pmods.base.errors import P2pmodsError, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.exit_status import ExitWatch
 from p2pmods.base.util.bounded_dict import BoundedDict
-from p2pmods.builds.projects.location import locate
-from p2pmods.builds.projects.needs import Needs, needs_of
+from p2pmods.builds.projects.git.location import locate
+from p2pmods.builds.projects.known.registry import BuildSettings
 from p2pmods.builds.projects.project_read_threads import ProjectReader
-from p2pmods.builds.projects.registry import BuildSettings
+from p2pmods.builds.projects.requirements.needs import Needs, needs_of
 from p2pmods.builds.sessions.client_process import (
     GoProcesses,
     Obstacle,
@@ -74,10 +74,10 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.build_cache import CommandPackagesSection
     from p2pmods.base.reports.sessions import CommandReport, ProviderCounts
     from p2pmods.base.reports.status import UninspectedReport
+    from p2pmods.builds.projects.known.registry import Projects
     from p2pmods.builds.projects.limits import SessionLimits
-    from p2pmods.builds.projects.path_review import PathReview
-    from p2pmods.builds.projects.registry import Projects
-    from p2pmods.builds.projects.used_files import UsedFiles
+    from p2pmods.builds.projects.retention.used_files import UsedFiles
+    from p2pmods.builds.projects.review.path_review import PathReview
     from p2pmods.builds.sessions.session import SessionRegistry
     from p2pmods.config import Config
     from p2pmods.config.privacy.privacy import Privacy

@@ -23,7 +23,7 @@ import trio
 from p2pmods.base.concurrency.waiting_clients import client_waits
 from p2pmods.base.errors import HashMismatch
 from p2pmods.base.util.listeners import Listeners
-from p2pmods.builds.projects.location import UNKNOWN, Location
+from p2pmods.builds.projects.git.location import UNKNOWN, Location
 from p2pmods.builds.sessions.session_stats import SessionStats
 from p2pmods.config.state.tokens import API_TOKEN_NAME
 from p2pmods.go.gocmd.upgrades import NO_UPGRADES, Upgrades

@@ -18,14 +18,14 @@ from p2pmods.base.concurrency.supervision import Tasks, open_tasks
 from p2pmods.base.errors import UserError, leaf_exceptions
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.state_files import BrokenFile
-from p2pmods.builds.projects.direct_files import GoRoutes
 from p2pmods.builds.projects.follower import Follower
-from p2pmods.builds.projects.inventory import Inventory
-from p2pmods.builds.projects.last_copies import KnownTeam, LastCopies
+from p2pmods.builds.projects.go_cache.direct_files import GoRoutes
+from p2pmods.builds.projects.known.registry import Projects
 from p2pmods.builds.projects.limits import ProjectLimits
-from p2pmods.builds.projects.registry import Projects
 from p2pmods.builds.projects.reports import ProjectReports
-from p2pmods.builds.projects.used_files import UsedFiles
+from p2pmods.builds.projects.retention.inventory import Inventory
+from p2pmods.builds.projects.retention.last_copies import KnownTeam, LastCopies
+from p2pmods.builds.projects.retention.used_files import UsedFiles
 from p2pmods.cli.client.control_api import NodeRefused
 from p2pmods.cli.client.settings_and_store import NoStore, load_settings
 from p2pmods.cli.client.typed_client import TypedClient

@@ -69,7 +69,7 @@ def _probe(paths: set[str]) -> list[HostResult]:
 
 def _way_out(config: Config, shared: Patterns) -> str:
     """Say how to build without the host. A plain `run` leaves private modules to Git unless a team shares some."""
-    from p2pmods.builds.projects.direct_files import GoRoutes  # This is slow to load.
+    from p2pmods.builds.projects.go_cache.direct_files import GoRoutes  # This is slow to load.
 
     if shared:
         return f"to build from cached copies, run `{suggest('run -- go build ./...')}`"

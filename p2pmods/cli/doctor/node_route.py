@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError, describe_error, printable
 from p2pmods.base.suggested_commands import suggest
-from p2pmods.builds.projects.location import locate
+from p2pmods.builds.projects.git.location import locate
 from p2pmods.cli.doctor.finding import skipped
 from p2pmods.cli.doctor.project_checks import collect_findings, known_projects
 from p2pmods.cli.installer.go.goprivate import team_patterns

@@ -35,6 +35,6 @@ def collect_findings(check: Iterator[Finding], unchecked: Callable[[str], Findin
 
 
 def known_projects(data: Path) -> list[Path]:
-    from p2pmods.builds.projects.projects_file import saved_directories  # This is slow to load.
+    from p2pmods.builds.projects.known.projects_file import saved_directories  # This is slow to load.
 
     return saved_directories(data)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from p2pmods.base.errors import UserError, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.ci import is_ci_job
-from p2pmods.builds.projects.location import locate, real_path
+from p2pmods.builds.projects.git.location import locate, real_path
 from p2pmods.cli.terminal.output import hint_lines
 from p2pmods.go.gocmd.project import find_go_files
 
@@ -45,7 +45,7 @@ def not_kept_lines(report: ProjectsReport | ProjectsSummary, *, is_running: bool
         advice = f"to download its modules once, run `{suggest('get .')}`"
     if not reason:
         return []
-    from p2pmods.builds.projects.registry import is_in_module_cache  # This is slow to load.
+    from p2pmods.builds.projects.known.registry import is_in_module_cache  # This is slow to load.
 
     if is_in_module_cache(str(project)):
         return []

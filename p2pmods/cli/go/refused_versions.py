@@ -66,7 +66,7 @@ class GoModuleCache:
         """Return whether `go` takes one of the project's `candidates` from here."""
         if module.path != TOOLCHAIN_PATH:
             return self.has(module)
-        from p2pmods.builds.projects.required_files import required_toolchain
+        from p2pmods.builds.projects.requirements.required_files import required_toolchain
 
         with suppress(P2pmodsError):
             needed = required_toolchain(project.files, project.mods, self._environ)[1] if project else None

@@ -6,7 +6,7 @@ import os
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from p2pmods.builds.projects.direct_files import GoRoute, GoRoutes
+from p2pmods.builds.projects.go_cache.direct_files import GoRoute, GoRoutes
 from p2pmods.go.gocmd.build_mode import WRAPPER_PROXY, BuildMode
 from p2pmods.node.control.verdict import is_server
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import InvalidPath, InvalidVersion, UsageError, printable
 from p2pmods.base.system.ci import is_ci_job
-from p2pmods.builds.projects.required_files import no_project_error, required_toolchain
+from p2pmods.builds.projects.requirements.required_files import no_project_error, required_toolchain
 from p2pmods.cli.modules.targets import LATEST, split_target
 from p2pmods.go.gocmd.project import find_go_files, is_vendored, load_go_mod, read_sums
 from p2pmods.go.gocmd.settings import GoSettings
@@ -175,7 +175,7 @@ def _add_tree(plan: GetPlan, directory: Path) -> None:
 
 def _has_modules(directory: Path) -> bool:
     """A repository may have its modules on other branches. The home directory is never searched."""
-    from p2pmods.builds.projects.source_trees import find_modules
+    from p2pmods.builds.projects.git.source_trees import find_modules
 
     if Path(os.path.expanduser("~")).resolve().is_relative_to(directory):  # noqa: PTH111  # Path.home may raise.
         return False

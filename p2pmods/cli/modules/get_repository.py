@@ -16,15 +16,15 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.errors import UserError, describe_error, printable
-from p2pmods.builds.projects.commits import CommitReader
-from p2pmods.builds.projects.committed_needs import MAX_REST
+from p2pmods.builds.projects.git.commits import CommitReader
+from p2pmods.builds.projects.git.location import locate
+from p2pmods.builds.projects.git.refs import MAX_BRANCH_AGE, MAX_BRANCHES, MAX_TAGS, next_to_merge, worth_keeping
+from p2pmods.builds.projects.git.repository import Repository
+from p2pmods.builds.projects.git.source_trees import CommitCopy, find_modules
 from p2pmods.builds.projects.limits import ProjectLimits
-from p2pmods.builds.projects.location import locate
-from p2pmods.builds.projects.refs import MAX_BRANCH_AGE, MAX_BRANCHES, MAX_TAGS, next_to_merge, worth_keeping
-from p2pmods.builds.projects.repository import Repository
 from p2pmods.builds.projects.repository_needs import MAX_MODULES
-from p2pmods.builds.projects.required_files import no_project_error
-from p2pmods.builds.projects.source_trees import CommitCopy, find_modules
+from p2pmods.builds.projects.requirements.committed_needs import MAX_REST
+from p2pmods.builds.projects.requirements.required_files import no_project_error
 from p2pmods.cli.modules.get_plan import plan_module, workspace_of
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.output import echo, echo_err, first_few, plural, size
@@ -34,8 +34,8 @@ from p2pmods.go.gomod.modfile import MAX_GO_MOD
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from p2pmods.builds.projects.refs import Ref
-    from p2pmods.builds.projects.source_trees import FoundModules
+    from p2pmods.builds.projects.git.refs import Ref
+    from p2pmods.builds.projects.git.source_trees import FoundModules
     from p2pmods.cli.modules.get_with_go import Prefetcher
     from p2pmods.go.gomod.h1 import GoSum
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.errors import printable
-from p2pmods.builds.projects.required_files import installed_go, toolchain_for
+from p2pmods.builds.projects.requirements.required_files import installed_go, toolchain_for
 from p2pmods.cli.go.package_loader import GoLoader, LoadResult
 from p2pmods.cli.modules.get_download import download_plan
 from p2pmods.cli.modules.get_plan import GetPlan

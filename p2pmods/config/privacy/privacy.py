@@ -29,7 +29,7 @@ and paths that have a verified version are exempt, because the database knows th
 a proxy before the upstream may have it, and stays so if that proxy serves it; see `proxy_order.py`.
 
 A path is *withheld* if no pattern matches it, but a project suggests that it is private; see
-`builds/projects/path_review.py`. The node sends it nowhere unless a client requests it. The reference page on
+`builds/projects/review/path_review.py`. The node sends it nowhere unless a client requests it. The reference page on
 projects has a table of who may hear of a private, an unchecked and a withheld path.
 
 When in doubt, everything is private: if the saved lists are unreadable or too numerous, they are replaced by `*`.

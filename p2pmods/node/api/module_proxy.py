@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
 
     from p2pmods.base.httpd.message import Response
-    from p2pmods.builds.projects.used_files import UsedFiles
+    from p2pmods.builds.projects.retention.used_files import UsedFiles
     from p2pmods.builds.sessions.outage_count import OutageCount
     from p2pmods.builds.sessions.session import Access, Session
     from p2pmods.config.privacy.privacy import Privacy

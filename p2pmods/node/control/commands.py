@@ -13,9 +13,9 @@ import trio
 
 from p2pmods.base.errors import UserError, printable
 from p2pmods.builds.buildcache.report import build_cache_status, who_compiled
-from p2pmods.builds.projects.needs import Needs
-from p2pmods.builds.projects.registry import BuildSettings
+from p2pmods.builds.projects.known.registry import BuildSettings
 from p2pmods.builds.projects.reports import used_by, users_of
+from p2pmods.builds.projects.requirements.needs import Needs
 from p2pmods.config.policy.marks import MarkState
 from p2pmods.config.state.joined_swarms import PrivateSwarm
 from p2pmods.config.values.machine_labels import MAX_NAME_LENGTH

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from p2pmods.base.reports.refusals import RefusalsReport, RefusedVersion
-    from p2pmods.builds.projects.registry import KnownProject, Projects
+    from p2pmods.builds.projects.known.registry import KnownProject, Projects
     from p2pmods.config.policy.marks import Mark
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.go.gomod.patterns import Patterns

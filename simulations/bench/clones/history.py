@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-from p2pmods.builds.projects.refs import Ref, worth_keeping
+from p2pmods.builds.projects.git.refs import Ref, worth_keeping
 from simulations.bench.children import BenchFailed
 from simulations.bench.git_project import git
 

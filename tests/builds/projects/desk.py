@@ -6,7 +6,7 @@ import os
 import time
 
 from p2pmods.builds.projects import follower
-from p2pmods.builds.projects.registry import BuildSettings, Projects
+from p2pmods.builds.projects.known.registry import BuildSettings, Projects
 from simulations.virtual.git_repos import git
 from tests.builds.projects.samples import QUICK, write_files
 

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from p2pmods.builds.projects import cache_writer
-from p2pmods.builds.projects.cache_writer import CacheBeingCleaned, CacheWriter
+from p2pmods.builds.projects.go_cache import cache_writer
+from p2pmods.builds.projects.go_cache.cache_writer import CacheBeingCleaned, CacheWriter
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.store.module_cache import ModuleCache
 from tests.builds.projects.samples import HASH

@@ -9,7 +9,7 @@ import subprocess
 import pytest
 import trio
 
-from p2pmods.builds.projects.clone_infos import read_infos
+from p2pmods.builds.projects.go_cache.clone_infos import read_infos
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.store.module_cache import ModuleCache
 from simulations.virtual.git_repos import GitHost, git

@@ -9,9 +9,9 @@ import pytest
 import trio
 
 from p2pmods.builds.projects import follower
+from p2pmods.builds.projects.known.registry import BuildSettings, Projects
 from p2pmods.builds.projects.limits import ProjectLimits
-from p2pmods.builds.projects.needs import Needs, needs_of
-from p2pmods.builds.projects.registry import BuildSettings, Projects
+from p2pmods.builds.projects.requirements.needs import Needs, needs_of
 from p2pmods.go.gocmd.build_mode import BuildMode
 from simulations.virtual.git_repos import git
 from tests.builds.projects.desk import contents, module

@@ -7,8 +7,8 @@ import random
 
 import pytest
 
-from p2pmods.builds.projects import last_needs
-from p2pmods.builds.projects.last_needs import INHERITED, PUBLISHED, LastNeeds, Owner, Sighting, State
+from p2pmods.builds.projects.retention import last_needs
+from p2pmods.builds.projects.retention.last_needs import INHERITED, PUBLISHED, LastNeeds, Owner, Sighting, State
 from p2pmods.protocol.replication.needs import Need
 
 FILES = [Need(f"corp.example/lib@v1.0.{number}.zip", size=1) for number in range(60)]

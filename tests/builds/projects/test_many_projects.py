@@ -11,12 +11,14 @@ from dataclasses import replace
 
 import pytest
 
-from p2pmods.builds.projects import commits, follower, project_read_threads, projects_file
+from p2pmods.builds.projects import follower, project_read_threads
+from p2pmods.builds.projects.git import commits
+from p2pmods.builds.projects.known import projects_file
+from p2pmods.builds.projects.known.projects_file import FILE_NAME, JOURNAL_NAME
+from p2pmods.builds.projects.known.registry import BuildSettings, Committed, Projects
 from p2pmods.builds.projects.limits import ProjectLimits
-from p2pmods.builds.projects.needs import Needs
 from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
-from p2pmods.builds.projects.projects_file import FILE_NAME, JOURNAL_NAME
-from p2pmods.builds.projects.registry import BuildSettings, Committed, Projects
+from p2pmods.builds.projects.requirements.needs import Needs
 from p2pmods.config.values.private_lists import PrivateLists
 from p2pmods.go.gocmd.project import GoFiles
 from p2pmods.go.gomod.patterns import Patterns

@@ -10,8 +10,8 @@ from itertools import pairwise
 
 import pytest
 
-from p2pmods.builds.projects import module_graph
-from p2pmods.builds.projects.module_graph import find_tool, graph_of, tool_files
+from p2pmods.builds.projects.requirements import module_graph
+from p2pmods.builds.projects.requirements.module_graph import find_tool, graph_of, tool_files
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.module_cache import ModuleCache
 from p2pmods.testing.modzips import make_module_zip

@@ -6,8 +6,8 @@ import subprocess
 
 import pytest
 
-from p2pmods.builds.projects.location import locate
-from p2pmods.builds.projects.privacy_hints import owner_of, read_hints
+from p2pmods.builds.projects.git.location import locate
+from p2pmods.builds.projects.known.privacy_hints import owner_of, read_hints
 
 
 @pytest.mark.parametrize(

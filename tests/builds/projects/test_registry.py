@@ -7,10 +7,10 @@ import json
 import pytest
 
 from p2pmods.base.errors import UserError
+from p2pmods.builds.projects.known.projects_file import FILE_NAME
+from p2pmods.builds.projects.known.registry import MAX_MODES, BuildSettings, Committed, Projects
 from p2pmods.builds.projects.limits import ProjectLimits
-from p2pmods.builds.projects.needs import Needs
-from p2pmods.builds.projects.projects_file import FILE_NAME
-from p2pmods.builds.projects.registry import MAX_MODES, BuildSettings, Committed, Projects
+from p2pmods.builds.projects.requirements.needs import Needs
 from p2pmods.config.values.private_lists import PrivateLists
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gomod.patterns import Patterns

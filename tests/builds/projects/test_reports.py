@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from p2pmods.builds.projects import reports
-from p2pmods.builds.projects.direct_files import GoRoute
+from p2pmods.builds.projects.go_cache.direct_files import GoRoute
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.module_cache import ModuleCache
 from tests.builds.projects.samples import session_request, write_files

@@ -9,12 +9,13 @@ import subprocess
 
 import pytest
 
-from p2pmods.builds.projects import refs, repository_needs
-from p2pmods.builds.projects.commits import MAX_WORKSPACES, CommitReader
-from p2pmods.builds.projects.needs import Needs
-from p2pmods.builds.projects.refs import Ref, worth_keeping
-from p2pmods.builds.projects.registry import BuildSettings
-from p2pmods.builds.projects.repository import Repository
+from p2pmods.builds.projects import repository_needs
+from p2pmods.builds.projects.git import refs
+from p2pmods.builds.projects.git.commits import MAX_WORKSPACES, CommitReader
+from p2pmods.builds.projects.git.refs import Ref, worth_keeping
+from p2pmods.builds.projects.git.repository import Repository
+from p2pmods.builds.projects.known.registry import BuildSettings
+from p2pmods.builds.projects.requirements.needs import Needs
 from p2pmods.go.gocmd.arguments import GoCommand
 from p2pmods.go.gocmd.build_mode import BuildMode
 from simulations.virtual.git_repos import git
@@ -69,7 +70,7 @@ async def test_modfile_is_needed_but_vendored_and_malformed_modules_are_not(desk
 
 
 async def test_oversized_module_does_not_hide_the_others(desk, monkeypatch):
-    monkeypatch.setattr("p2pmods.builds.projects.commits.MAX_OUTPUT", 5000)
+    monkeypatch.setattr("p2pmods.builds.projects.git.commits.MAX_OUTPUT", 5000)
     desk.start({**module(1), **module(*range(100, 200), prefix="big/"), **module(2, prefix="z/")})
     assert await desk.versions("rest") == [1, 2]
 

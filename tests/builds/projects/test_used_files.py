@@ -10,12 +10,12 @@ import threading
 import pytest
 import trio
 
-from p2pmods.builds.projects import used_files
+from p2pmods.builds.projects.git.location import locate
+from p2pmods.builds.projects.known.registry import BuildSettings, Projects
 from p2pmods.builds.projects.limits import ProjectLimits
-from p2pmods.builds.projects.location import locate
-from p2pmods.builds.projects.needs import Needs
-from p2pmods.builds.projects.registry import BuildSettings, Projects
-from p2pmods.builds.projects.used_files import UsedFiles
+from p2pmods.builds.projects.requirements.needs import Needs
+from p2pmods.builds.projects.retention import used_files
+from p2pmods.builds.projects.retention.used_files import UsedFiles
 from p2pmods.builds.sessions.session import Session
 from p2pmods.config.values.private_lists import PrivateLists
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion

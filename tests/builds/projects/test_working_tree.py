@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from p2pmods.builds.projects.working_tree import read_working_tree
+from p2pmods.builds.projects.requirements.working_tree import read_working_tree
 from p2pmods.go.gocmd.arguments import GoCommand
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gocmd.toolchain_selection import LocalGo

@@ -7,7 +7,7 @@ from functools import cache
 import pytest
 
 from p2pmods.builds.projects import follower
-from p2pmods.builds.projects.required_files import installed_go
+from p2pmods.builds.projects.requirements.required_files import installed_go
 from tests.builds.projects.samples import make_quick
 from tests.world import open_cluster
 

@@ -17,12 +17,12 @@ from types import SimpleNamespace
 import pytest
 
 from p2pmods.builds.projects import follower
-from p2pmods.builds.projects.inventory import KeptFile
-from p2pmods.builds.projects.last_needs import LastNeeds
-from p2pmods.builds.projects.location import locate, module_paths
-from p2pmods.builds.projects.needs import Needs, needs_of
-from p2pmods.builds.projects.registry import BuildSettings, Projects
-from p2pmods.builds.projects.used_files import UsedFiles
+from p2pmods.builds.projects.git.location import locate, module_paths
+from p2pmods.builds.projects.known.registry import BuildSettings, Projects
+from p2pmods.builds.projects.requirements.needs import Needs, needs_of
+from p2pmods.builds.projects.retention.inventory import KeptFile
+from p2pmods.builds.projects.retention.last_needs import LastNeeds
+from p2pmods.builds.projects.retention.used_files import UsedFiles
 from p2pmods.builds.replication.extras import Extras
 from p2pmods.builds.replication.plan import Planner, Role, TeamView
 from p2pmods.builds.sessions.session import Session

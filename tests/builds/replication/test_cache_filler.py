@@ -14,7 +14,7 @@ import pytest
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.builds.projects import cache_history
+from p2pmods.builds.projects.go_cache import cache_history
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.replication import cache_filler
 from p2pmods.builds.replication.cache_filler import CacheFiller

@@ -7,8 +7,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from p2pmods.builds.projects.location import Location
-from p2pmods.builds.projects.registry import BuildSettings
+from p2pmods.builds.projects.git.location import Location
+from p2pmods.builds.projects.known.registry import BuildSettings
 from p2pmods.builds.replication.extras import Extras
 from p2pmods.config.privacy.privacy import Privacy
 from p2pmods.config.settings.load import load_config, load_private

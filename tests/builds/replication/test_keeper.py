@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from p2pmods.base.concurrency.request_context import current_context
-from p2pmods.builds.projects import large_graphs
+from p2pmods.builds.projects.retention import large_graphs
 from p2pmods.builds.replication.gate import CopyGate
 from p2pmods.builds.replication.keeper import Keeper
 from p2pmods.config.values.values import DiskLimit

@@ -11,7 +11,7 @@ import trio
 
 from p2pmods.base.errors import PeerError, StoreError
 from p2pmods.base.system.state_files import BrokenFile
-from p2pmods.builds.projects import inventory
+from p2pmods.builds.projects.retention import inventory
 from p2pmods.builds.replication import confirmations, team_needs
 from p2pmods.config.state import state_file
 from p2pmods.config.values.values import DiskLimit

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from p2pmods.builds.projects.registry import Projects
+from p2pmods.builds.projects.known.registry import Projects
 from p2pmods.builds.replication import replicator
 from p2pmods.builds.replication.exchange import CatalogExchange
 from p2pmods.config.values.values import DiskLimit

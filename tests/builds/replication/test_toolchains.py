@@ -13,10 +13,10 @@ from collections import Counter
 import pytest
 
 from p2pmods.base.errors import UserError
-from p2pmods.builds.projects.inventory import KeptFile
-from p2pmods.builds.projects.registry import BuildSettings, Projects
-from p2pmods.builds.projects.required_files import installed_go
-from p2pmods.builds.projects.working_tree import read_working_tree
+from p2pmods.builds.projects.known.registry import BuildSettings, Projects
+from p2pmods.builds.projects.requirements.required_files import installed_go
+from p2pmods.builds.projects.requirements.working_tree import read_working_tree
+from p2pmods.builds.projects.retention.inventory import KeptFile
 from p2pmods.builds.replication import toolchains
 from p2pmods.builds.replication.toolchains import MAX_DAILY_TOOLCHAINS, MAX_TOOLCHAINS, ToolchainNeeds, ToolchainQuota
 from p2pmods.config.values.values import DiskLimit

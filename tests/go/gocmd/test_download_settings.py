@@ -10,7 +10,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
-from p2pmods.builds.projects.direct_files import GoRoutes
+from p2pmods.builds.projects.go_cache.direct_files import GoRoutes
 from p2pmods.config.settings.self_address import SelfAddresses
 from p2pmods.config.values.values import Address
 from p2pmods.go.gocmd.build_mode import BuildMode, recorded_proxies

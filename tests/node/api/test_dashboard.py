@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.builds.projects import projects_file
+from p2pmods.builds.projects.known import projects_file
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node.api.dashboard import STATIC_FILES, DashboardKeys

@@ -24,10 +24,10 @@ from p2pmods.base.problems import Code
 from p2pmods.base.suggested_commands import quoted, suggest
 from p2pmods.base.system.ci import is_ci_job
 from p2pmods.base.system.state_files import BrokenFile
+from p2pmods.builds.projects.known.registry import Projects
 from p2pmods.builds.projects.limits import ProjectLimits
-from p2pmods.builds.projects.needs import needs_of
-from p2pmods.builds.projects.registry import Projects
-from p2pmods.builds.projects.required_files import (
+from p2pmods.builds.projects.requirements.needs import needs_of
+from p2pmods.builds.projects.requirements.required_files import (
     RequiredFiles,
     find_required_files,
     listed_files,
@@ -75,7 +75,7 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.mesh import SwarmReport
     from p2pmods.base.reports.modules import DeniedVersion, LocationsReport
     from p2pmods.base.reports.projects import VanishedReport
-    from p2pmods.builds.projects.direct_files import GoRoutes
+    from p2pmods.builds.projects.go_cache.direct_files import GoRoutes
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config import Config
     from p2pmods.go.gocmd.project import GoFiles

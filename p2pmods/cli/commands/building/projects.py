@@ -12,7 +12,7 @@ import click
 from p2pmods.base.errors import P2pmodsError, UserError, printable
 from p2pmods.base.suggested_commands import setup_hint, suggest
 from p2pmods.base.util.repositories import group
-from p2pmods.builds.projects.required_files import no_project_error
+from p2pmods.builds.projects.requirements.required_files import no_project_error
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.node_or_disk import NodeTooOld, connect_to_node
 from p2pmods.cli.client.settings_and_store import NoStore, data_directory, load_settings

@@ -8,7 +8,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UsageError, UserError, describe_error, printable
-from p2pmods.builds.projects.required_files import installed_go
+from p2pmods.builds.projects.requirements.required_files import installed_go
 from p2pmods.cli.client.control_api import http_request
 from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.commands.building.get import get_targets

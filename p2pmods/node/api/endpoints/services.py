@@ -9,8 +9,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
     from p2pmods.builds.buildcache.service import BuildCache
-    from p2pmods.builds.projects.path_review import PathReview
-    from p2pmods.builds.projects.registry import Projects
+    from p2pmods.builds.projects.known.registry import Projects
+    from p2pmods.builds.projects.review.path_review import PathReview
     from p2pmods.builds.sessions.build_cache_subscriber import BuildCacheSubscriber
     from p2pmods.builds.sessions.go_sessions import GoSessions
     from p2pmods.builds.sessions.session import Access, SessionRegistry

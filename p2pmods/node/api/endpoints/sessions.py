@@ -13,8 +13,8 @@ import trio
 from p2pmods.base.concurrency.request_context import offline_command
 from p2pmods.base.errors import StoreError, UserError
 from p2pmods.base.problems import NO_SUCH_SESSION
-from p2pmods.builds.projects.needs import Needs
-from p2pmods.builds.projects.registry import BuildSettings
+from p2pmods.builds.projects.known.registry import BuildSettings
+from p2pmods.builds.projects.requirements.needs import Needs
 from p2pmods.config.values.private_lists import has_sumdb_mark
 from p2pmods.node.control.request_body import Body, rejecting_value_errors
 from p2pmods.node.control.route_table import ControlRequest, UnknownResource, route

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from p2pmods.base.errors import UserError
-from p2pmods.builds.projects import required_files
-from p2pmods.builds.projects.required_files import find_required_files
+from p2pmods.builds.projects.requirements import required_files
+from p2pmods.builds.projects.requirements.required_files import find_required_files
 from p2pmods.cli.commands.building import check as check_command
 from p2pmods.go.gocmd.project import find_go_files
 from p2pmods.go.gomod.module import FileKind

@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from p2pmods.base.errors import StoreError
-from p2pmods.builds.projects.last_copies import LastCopies
+from p2pmods.builds.projects.retention.last_copies import LastCopies
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.commands.machine.uninstall import program_removal_command
 from p2pmods.cli.installer.service.systemd_unit_lookup import SystemdUnit

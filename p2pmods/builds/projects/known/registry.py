@@ -21,12 +21,12 @@ import structlog
 
 from p2pmods.base.errors import UserError
 from p2pmods.base.util.listeners import Listeners
-from p2pmods.builds.projects.exclusions import Exclusion, Exclusions
-from p2pmods.builds.projects.known_project import UNREAD, BuildSettings, Committed, KnownProject, NeedPool
-from p2pmods.builds.projects.location import UNKNOWN, Location, locate, real_path, working_trees
-from p2pmods.builds.projects.needs import Needs
-from p2pmods.builds.projects.overflow import beyond_limits
-from p2pmods.builds.projects.projects_file import ProjectsFile, Saved
+from p2pmods.builds.projects.git.location import UNKNOWN, Location, locate, real_path, working_trees
+from p2pmods.builds.projects.known.exclusions import Exclusion, Exclusions
+from p2pmods.builds.projects.known.known_project import UNREAD, BuildSettings, Committed, KnownProject, NeedPool
+from p2pmods.builds.projects.known.overflow import beyond_limits
+from p2pmods.builds.projects.known.projects_file import ProjectsFile, Saved
+from p2pmods.builds.projects.requirements.needs import Needs
 from p2pmods.config.values.private_lists import without_goproxy
 from p2pmods.config.values.proxy_order import UPSTREAM, ProxyOrder
 from p2pmods.go.gocmd.build_mode import BuildMode
@@ -38,8 +38,8 @@ from p2pmods.protocol.replication.needs import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
+    from p2pmods.builds.projects.known.privacy_hints import PrivacyHints
     from p2pmods.builds.projects.limits import ProjectLimits
-    from p2pmods.builds.projects.privacy_hints import PrivacyHints
     from p2pmods.config.values.private_lists import PrivateLists
     from p2pmods.go.gocmd.arguments import GoCommand
     from p2pmods.go.gomod.go_line import GoLine

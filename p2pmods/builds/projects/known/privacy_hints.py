@@ -15,7 +15,7 @@ from p2pmods.go.gocmd.build_scripts import read_script, scripted_patterns
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from p2pmods.builds.projects.location import Location
+    from p2pmods.builds.projects.git.location import Location
 
 _COUNTRY_SUFFIX: Final = re.compile(r"(ac|co|com|edu|gov|ne|net|or|org)\.[a-z]{2}")
 _REMOTE_SECTION: Final = re.compile(r"(?im)^[ \t]*+\[remote\b.*+(?:\n(?![ \t]*+\[).*+)*")

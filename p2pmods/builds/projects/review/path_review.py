@@ -16,12 +16,12 @@ from collections import defaultdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from p2pmods.builds.projects.cached_copies import CachedCopies
-from p2pmods.builds.projects.known_caches import caches_of
-from p2pmods.builds.projects.location import locate
-from p2pmods.builds.projects.privacy_hints import owner_of, read_hints
-from p2pmods.builds.projects.registry import has_proxy
-from p2pmods.builds.projects.withheld_reasons import (
+from p2pmods.builds.projects.git.location import locate
+from p2pmods.builds.projects.go_cache.known_caches import caches_of
+from p2pmods.builds.projects.known.privacy_hints import owner_of, read_hints
+from p2pmods.builds.projects.known.registry import has_proxy
+from p2pmods.builds.projects.review.cached_copies import CachedCopies
+from p2pmods.builds.projects.review.withheld_reasons import (
     Reason,
     deciding_reason,
     is_confirmed,
@@ -40,7 +40,7 @@ from p2pmods.store.trust.evidence import SourceKind
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-    from p2pmods.builds.projects.registry import KnownProject, Projects
+    from p2pmods.builds.projects.known.registry import KnownProject, Projects
     from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.go.gocmd.project import GoFiles, Project
     from p2pmods.proxy.ingest.public_paths import PublicPaths

@@ -8,13 +8,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from p2pmods.base.errors import UserError
-from p2pmods.builds.projects.location import locate
+from p2pmods.builds.projects.git.location import locate
 from p2pmods.go.gocmd.project import find_go_files
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from p2pmods.builds.projects.location import Location
+    from p2pmods.builds.projects.git.location import Location
 
 
 @dataclass(frozen=True, slots=True)

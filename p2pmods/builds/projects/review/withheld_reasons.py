@@ -5,14 +5,14 @@ from __future__ import annotations
 from enum import StrEnum, auto
 from typing import TYPE_CHECKING
 
-from p2pmods.builds.projects.known_project import UNREAD
-from p2pmods.builds.projects.privacy_hints import owner_of
+from p2pmods.builds.projects.known.known_project import UNREAD
+from p2pmods.builds.projects.known.privacy_hints import owner_of
 from p2pmods.config.values.private_lists import PrivateLists, has_sumdb_mark
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from p2pmods.builds.projects.registry import KnownProject
+    from p2pmods.builds.projects.known.registry import KnownProject
     from p2pmods.protocol.replication.needs import Need
 
 

@@ -6,8 +6,8 @@ import secrets
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.builds.projects.location import UNKNOWN, Location
-from p2pmods.builds.projects.privacy_hints import PrivacyHints
+from p2pmods.builds.projects.git.location import UNKNOWN, Location
+from p2pmods.builds.projects.known.privacy_hints import PrivacyHints
 from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
 from p2pmods.protocol.replication.needs import Need
 

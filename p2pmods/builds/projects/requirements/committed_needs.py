@@ -10,9 +10,9 @@ import trio
 
 from p2pmods.base.concurrency.supervision import stop_if_cancelled
 from p2pmods.base.errors import MalformedData, UserError
-from p2pmods.builds.projects.location import module_paths
-from p2pmods.builds.projects.needs import Needs
-from p2pmods.builds.projects.required_files import toolchain_for, toolchain_zip
+from p2pmods.builds.projects.git.location import module_paths
+from p2pmods.builds.projects.requirements.needs import Needs
+from p2pmods.builds.projects.requirements.required_files import toolchain_for, toolchain_zip
 from p2pmods.go.gocmd.project import MAX_USES, in_workspace, load_go_sum, without_replaced, without_stray_zips
 from p2pmods.go.gocmd.toolchain_selection import deciding_line
 from p2pmods.go.gomod.h1 import GoSum
@@ -22,7 +22,7 @@ from p2pmods.protocol.replication.needs import Need
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from p2pmods.builds.projects.commits import CommitReader, TrackedModule
+    from p2pmods.builds.projects.git.commits import CommitReader, TrackedModule
     from p2pmods.go.gocmd.toolchain_pin import ToolchainPin
     from p2pmods.go.gocmd.toolchain_selection import LocalGo
     from p2pmods.go.gomod.go_line import GoLine

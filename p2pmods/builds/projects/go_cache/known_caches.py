@@ -14,7 +14,7 @@ from p2pmods.store.module_cache import ModuleCache
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from p2pmods.builds.projects.registry import KnownProject, Projects
+    from p2pmods.builds.projects.known.registry import KnownProject, Projects
 
 MAX_ENVIRONMENTS: Final = 32
 _CACHE_VARIABLES: Final = ("GOMODCACHE", "GOPATH", "GOENV", "HOME", "XDG_CONFIG_HOME", "USERPROFILE", "APPDATA")

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from p2pmods.base.concurrency.subprocesses import LimitExceeded, run_bounded
 from p2pmods.base.errors import UserError, describe_error, printable
-from p2pmods.builds.projects.refs import Ref
+from p2pmods.builds.projects.git.refs import Ref
 from p2pmods.go.gocmd.project import MAX_USES, uses_of
 from p2pmods.go.gomod.h1 import MAX_GO_SUM
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
     from pathlib import Path
 
-    from p2pmods.builds.projects.repository import Repository
+    from p2pmods.builds.projects.git.repository import Repository
 
 MAX_OUTPUT: Final = 2 * MAX_GO_SUM  # bytes of all files that are read from one commit
 MAX_WORKSPACES: Final = 32  # in one commit, for which the zips in go.work.sum are considered

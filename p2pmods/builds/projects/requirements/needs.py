@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from p2pmods.base.errors import UserError
-from p2pmods.builds.projects.required_files import listed_files
+from p2pmods.builds.projects.requirements.required_files import listed_files
 from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.go.gomod.semver import sort_key

@@ -19,9 +19,9 @@ import trio
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.base.util.listeners import Listeners
-from p2pmods.builds.projects.location import UNKNOWN, Location, locate, real_path
-from p2pmods.builds.projects.module_graph import find_tool, graph_of, tool_files
+from p2pmods.builds.projects.git.location import UNKNOWN, Location, locate, real_path
 from p2pmods.builds.projects.project_read_threads import read_all
+from p2pmods.builds.projects.requirements.module_graph import find_tool, graph_of, tool_files
 from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.state_file import StateFile
 from p2pmods.config.values.private_lists import PrivateLists, decode_lists, encode_lists, without_goproxy
@@ -33,8 +33,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.base.concurrency.foreground import Foreground
+    from p2pmods.builds.projects.known.registry import KnownProject, Projects
     from p2pmods.builds.projects.limits import ProjectLimits
-    from p2pmods.builds.projects.registry import KnownProject, Projects
     from p2pmods.go.gocmd.arguments import GoCommand
     from p2pmods.proxy.ingest.fetch_result import FetchResult
     from p2pmods.store.module_cache import ModuleCache

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.base.errors import UserError
-from p2pmods.builds.projects.repository import Repository, read_pointer
+from p2pmods.builds.projects.git.repository import Repository, read_pointer
 from p2pmods.go.gocmd.project import read_bounded
 from p2pmods.go.gomod.modfile import MAX_GO_MOD
 

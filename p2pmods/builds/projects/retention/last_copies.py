@@ -13,8 +13,8 @@ import trio
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import StoreError
 from p2pmods.base.system.state_files import DamagedFile
-from p2pmods.builds.projects.known_project import distinct
-from p2pmods.builds.projects.last_needs import MERGED, PUBLISHED, Entry, LastNeeds, Owner, Sighting, State
+from p2pmods.builds.projects.known.known_project import distinct
+from p2pmods.builds.projects.retention.last_needs import MERGED, PUBLISHED, Entry, LastNeeds, Owner, Sighting, State
 from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.state_file import StateFile
 from p2pmods.protocol.replication.needs import MAX_NAME, Need
@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
     from p2pmods.base.concurrency.foreground import Foreground
-    from p2pmods.builds.projects.inventory import Inventory, KeptFile
-    from p2pmods.builds.projects.registry import Projects
+    from p2pmods.builds.projects.known.registry import Projects
+    from p2pmods.builds.projects.retention.inventory import Inventory, KeptFile
     from p2pmods.store.store import Store
 
 OWN_PUBLISHED: Final = Owner("", "", PUBLISHED)

@@ -15,7 +15,7 @@ import trio
 
 from p2pmods.base.errors import P2pmodsError, StoreError
 from p2pmods.base.util.bounded_dict import BoundedDict
-from p2pmods.builds.projects.known_caches import CommandCaches, known_caches
+from p2pmods.builds.projects.go_cache.known_caches import CommandCaches, known_caches
 from p2pmods.go.gomod.info import (
     info_for_go,
     placeholder_version,
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
     from pathlib import Path
 
-    from p2pmods.builds.projects.registry import Projects
+    from p2pmods.builds.projects.known.registry import Projects
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.store.store import Store
     from p2pmods.store.types import StoredFile

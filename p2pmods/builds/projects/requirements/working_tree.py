@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
 from p2pmods.base.errors import MalformedData, UserError, describe_error
-from p2pmods.builds.projects.needs import Needs, needs_of
-from p2pmods.builds.projects.required_files import check_consistency, toolchain_zip
+from p2pmods.builds.projects.requirements.needs import Needs, needs_of
+from p2pmods.builds.projects.requirements.required_files import check_consistency, toolchain_zip
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gocmd.project import GoFiles, load_go_mod, read_bounded, used_directories
 from p2pmods.go.gocmd.settings import GoSettings

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import trio
 
 from p2pmods.base.errors import UserError
-from p2pmods.builds.projects.commits import CommitReader
-from p2pmods.builds.projects.repository import Repository
+from p2pmods.builds.projects.git.commits import CommitReader
+from p2pmods.builds.projects.git.repository import Repository
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.info import Info, format_info
 from p2pmods.go.gomod.module import FileKey, FileKind
@@ -29,7 +29,7 @@ from p2pmods.go.gomod.semver import is_pseudo_version
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping
 
-    from p2pmods.builds.projects.commits import GitObject
+    from p2pmods.builds.projects.git.commits import GitObject
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.store.module_cache import Clone, ModuleCache
 

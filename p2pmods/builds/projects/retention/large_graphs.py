@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from p2pmods.builds.projects.registry import Projects
+    from p2pmods.builds.projects.known.registry import Projects
     from p2pmods.protocol.replication.needs import Need
 
 MAX_SMALL_GRAPH: Final = 300  # versions that have a go.mod but no zip; most projects have fewer than 100

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import MalformedData
 from p2pmods.base.system.files import read_regular
-from p2pmods.builds.projects.privacy_hints import owner_of
+from p2pmods.builds.projects.known.privacy_hints import owner_of
 from p2pmods.go.gomod.info import MAX_INFO, parse_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 

@@ -6,12 +6,12 @@ from collections import defaultdict
 from itertools import chain, zip_longest
 from typing import TYPE_CHECKING
 
-from p2pmods.builds.projects.known_project import UNREAD
+from p2pmods.builds.projects.known.known_project import UNREAD
 
 if TYPE_CHECKING:
     from collections.abc import Container, Sequence
 
-    from p2pmods.builds.projects.known_project import KnownProject
+    from p2pmods.builds.projects.known.known_project import KnownProject
     from p2pmods.builds.projects.limits import ProjectLimits
 
 

@@ -18,16 +18,16 @@ import structlog
 
 from p2pmods.base.system.files import open_file, pwrite, read_regular, sync, unlink, write_atomic
 from p2pmods.base.system.state_files import BrokenFile, read_json
-from p2pmods.builds.projects.exclusions import Exclusion, Exclusions
-from p2pmods.builds.projects.known_project import (
+from p2pmods.builds.projects.git.location import Location
+from p2pmods.builds.projects.known.exclusions import Exclusion, Exclusions
+from p2pmods.builds.projects.known.known_project import (
     ID_SIZE,
     UNREAD,
     BuildSettings,
     Committed,
     KnownProject,
 )
-from p2pmods.builds.projects.location import Location
-from p2pmods.builds.projects.privacy_hints import PrivacyHints
+from p2pmods.builds.projects.known.privacy_hints import PrivacyHints
 from p2pmods.config.values.private_lists import decode_lists, encode_lists
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gomod.go_line import GoLine

@@ -11,13 +11,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError, describe_error
-from p2pmods.builds.projects.commits import MAX_OUTPUT, MODULE_FILES
+from p2pmods.builds.projects.git.commits import MAX_OUTPUT, MODULE_FILES
 from p2pmods.go.gocmd.project import find_go_files, read_bounded
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
 
-    from p2pmods.builds.projects.commits import CommitReader
+    from p2pmods.builds.projects.git.commits import CommitReader
 
 MAX_DIRECTORIES: Final = 50_000  # that one search visits
 _BATCH_SIZE: Final = 500  # files that one `git` command reads

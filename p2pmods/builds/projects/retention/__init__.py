@@ -1,0 +1,6 @@
+"""Tracks which files the node has and must keep.
+
+`inventory.py` knows which needed files are here. `last_copies.py` protects them, with the record in `last_needs.py`.
+`used_files.py` records the other files that commands use, and `large_graphs.py` finds those that need no checksum
+record.
+"""
