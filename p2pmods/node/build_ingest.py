@@ -90,7 +90,7 @@ def build_ingest(
         partial(limit_in_bytes, config.disk_limit, config.data),
         is_offline=lambda: upstream.client.state is not UpstreamState.UP,
         locate=core.swarms.commands.locate,
-        wait_idle=prover.wait_idle,
+        wait_burst_end=prover.wait_burst_end,
         clock=time.time,
         interest=interest,
         backups=backups,

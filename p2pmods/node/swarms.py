@@ -665,7 +665,7 @@ class Swarms:
                 shield=True, deadline=trio.current_time() + self._limits.swarms.upload_drain_timeout
             ):
                 for mesh in self.meshes():
-                    await mesh.sender.wait_idle()
+                    await mesh.sender.wait_for_uploads()
 
     async def graceful_leave(self) -> None:
         """Release the node's leases in all swarms and notify its peers, because the node is stopping."""

@@ -543,13 +543,13 @@ async def test_fetched_zip_is_advertised_only_when_verified(pair: HostilePair, *
 async def test_lease_is_held_until_a_delayed_proof(pair: HostilePair, monkeypatch: pytest.MonkeyPatch) -> None:
     waits, over = trio.Event(), trio.Event()
 
-    async def wait_idle(_proofs: Prover) -> None:
+    async def wait_burst_end(_proofs: Prover) -> None:
         waits.set()
         await over.wait()
 
     monkeypatch.setattr(Foreground, "is_burst", True)
     monkeypatch.setattr(Foreground, "burst_delay", lambda _self: 60.0)  # Keep any commit from waking the proof queue.
-    monkeypatch.setattr(Prover, "wait_idle", wait_idle)
+    monkeypatch.setattr(Prover, "wait_burst_end", wait_burst_end)
     module = pair.world.publish(versions_at(pair.ann.node.node_id, pair.eve.node_id)())
     assert (await pair.ann.file(module, "zip")).status_code == 200
     with trio.fail_after(20):
@@ -571,7 +571,7 @@ def one_deferred_zip(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_zips_beyond_the_limit_are_proven_during_a_burst(one_deferred_zip, pair, monkeypatch) -> None:
     monkeypatch.setattr(Foreground, "is_burst", True)
     monkeypatch.setattr(Foreground, "burst_delay", lambda _self: 60.0)
-    monkeypatch.setattr(Prover, "wait_idle", staticmethod(trio.sleep_forever))
+    monkeypatch.setattr(Prover, "wait_burst_end", staticmethod(trio.sleep_forever))
     next_version = versions_at(pair.ann.node.node_id, pair.eve.node_id)
     modules = [pair.world.publish(next_version()) for _ in range(3)]
     for module in modules:

@@ -79,7 +79,7 @@ async def test_other_content_than_the_requested_hash_is_never_stored(world, clus
 async def test_file_from_a_teammate_gets_no_second_signature(world, cluster, monkeypatch, is_written):
     ann = await start_signer(world, cluster, "ann")
     may_write = trio.Event()
-    monkeypatch.setattr(WriteBehind, "_wait_idle", lambda _self: may_write.wait())
+    monkeypatch.setattr(WriteBehind, "_wait_commit_due", lambda _self: may_write.wait())
     bob = await start(cluster, "bob", ann, offline=True)
     assert await fetch_statuses(bob) == {200}
     if is_written:

@@ -63,7 +63,7 @@ async def test_verified_file_is_served_from_any_offset(pair: HostilePair) -> Non
         assert await body(pair.eve, pair.ann, request) == (head, data)
     assert await body(pair.eve, pair.ann, get(module, offset=100)) == (head, data[100:])
     assert await body(pair.eve, pair.ann, get(module, offset=len(data))) == (head, b"")
-    await pair.mesh.sender.wait_idle()
+    await pair.mesh.sender.wait_for_uploads()
     assert pair.mesh.sender.statistics().files == 4
     assert pair.mesh.sender.statistics().in_flight == 0
 

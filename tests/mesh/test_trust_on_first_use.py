@@ -196,7 +196,7 @@ async def test_content_that_is_not_on_disk_yet_is_not_mixed_with_signed_content(
     await ann.node.commands.wait_written()
     world.publish(LIB, recorded=False)
     may_write = trio.Event()
-    monkeypatch.setattr(WriteBehind, "_wait_idle", lambda _self: may_write.wait())
+    monkeypatch.setattr(WriteBehind, "_wait_commit_due", lambda _self: may_write.wait())
     monkeypatch.setattr(ManifestSigner, "_start_signing", lambda *_: None)  # Signing is background work too.
     bob = await start(cluster, "bob")
     assert (await bob.file(LIB, "mod")).status_code == 200

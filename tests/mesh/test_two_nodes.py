@@ -328,7 +328,7 @@ async def test_peers_respect_the_retry_after_of_the_upstream(world, cluster, mon
     if is_postponed:
         monkeypatch.setattr(Prover, "_prove", after_the_refusal)
         monkeypatch.setattr(Prover, "on_fetch_started", lambda *_: None)
-        monkeypatch.setattr(Prover, "wait_idle", staticmethod(trio.sleep_forever))
+        monkeypatch.setattr(Prover, "wait_burst_end", staticmethod(trio.sleep_forever))
     world.publish()
     world.upstream.fault("v1.0.0.zip", faults.status(429, retry_after="5"), times=1)
     nodes = await start_nodes(cluster, 3)

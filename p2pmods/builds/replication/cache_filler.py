@@ -130,7 +130,10 @@ class CacheFiller:
             if self._downloaded.is_set() or await self._observer.have_caches_changed():
                 return
             if state != self._state():
-                events: list[Attempt[object]] = [Attempt(self._gate.wait_idle, 0), Attempt(self._downloaded.wait)]
+                events: list[Attempt[object]] = [
+                    Attempt(self._gate.wait_for_builds, 0),
+                    Attempt(self._downloaded.wait),
+                ]
                 await race(events)
                 return
 

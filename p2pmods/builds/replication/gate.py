@@ -50,7 +50,7 @@ class CopyGate:
                 return Problem("the disk is nearly full", code=Code.NO_SPACE)
         return None
 
-    async def wait_idle(self, *, for_others: bool = False) -> None:
+    async def wait_for_builds(self, *, for_others: bool = False) -> None:
         """Wait a limited time while a build is running or, for a copy `for_others`, while many peers are served."""
         await self._network.wait_known()
         with trio.move_on_after(self._limits.max_busy_delay):
@@ -64,7 +64,7 @@ class CopyGate:
         Callers wait one after another, so that a long build lets only a trickle of downloads through.
         """
         async with self._turn:
-            await self.wait_idle(for_others=for_others)
+            await self.wait_for_builds(for_others=for_others)
             if self._foreground.is_busy:
                 await trio.sleep(BUSY_START_INTERVAL)
         return self.problem(for_others=for_others)

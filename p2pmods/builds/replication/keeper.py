@@ -186,7 +186,7 @@ class Keeper:
     async def _plan(self) -> None:
         """Find the missing files. Raises StoreError."""
         self._queue.clear()
-        await self._gate.wait_idle()
+        await self._gate.wait_for_builds()
         if self._arrived:
             await self._fetcher.wait_committed()  # The inventory sees only the store.
         if not self._in_flight:
@@ -270,7 +270,7 @@ class Keeper:
         if has_recovered:
             found = own | {key for key in temporary if self._privacy.may_ask_proxy(key.module.path)}
         if has_news:
-            await self._gate.wait_idle()
+            await self._gate.wait_for_builds()
             if self._teammates.has_returned():  # Its connection may still be too weak to answer `find_new`.
                 soon = trio.current_time() + self._backoff(self._limits.reread_interval).delay(1)
                 for key in own:

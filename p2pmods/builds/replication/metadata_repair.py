@@ -87,7 +87,7 @@ class MetadataRepair:
             current = online, review, store.pinned.changes, store.generation, store.vanished.names()
             with suppress(StoreError):  # The disk check reports it.
                 if current != state and trio.current_time() >= self._next_round_at:
-                    await self._gate.wait_idle()
+                    await self._gate.wait_for_builds()
                     await self._find_gaps()
                     state = current
                 await self._fill_gaps()

@@ -106,7 +106,7 @@ class Replicator:
                 if exclusions is self._planner.projects.exclusions:  # A withdrawal does not wait.
                     if time.monotonic() < self._next_plan_at:
                         continue
-                    await self._gate.wait_idle()
+                    await self._gate.wait_for_builds()
                 exclusions = self._planner.projects.exclusions
                 with suppress(StoreError):  # The disk check reports it.
                     current = self._state()
@@ -196,7 +196,7 @@ class Replicator:
 
     async def _copy_set(self, team: Team, job: Job) -> None:
         for batch in await trio.to_thread.run_sync(_batches, job.missing):
-            await self._gate.wait_idle(for_others=True)
+            await self._gate.wait_for_builds(for_others=True)
             available = await self._copier.find_available(team.mesh, batch)
             versions = iter(available)
             async with open_tasks() as tasks:

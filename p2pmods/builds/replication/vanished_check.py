@@ -128,7 +128,7 @@ class VanishedCheck:
         if not self._may_probe() or not self._upstream_failures.wait.is_over(time.time()):
             return
         if self._planned_state != self._state():
-            await self.gate.wait_idle()
+            await self.gate.wait_for_builds()
             state = self._state()
             self._plan = await trio.to_thread.run_sync(self._make_plan)
             self._planned_state = state
@@ -227,7 +227,7 @@ class VanishedCheck:
         failures = 0
         for name in due:
             await trio.sleep(self.limits.scheduled_probe_interval)
-            await self.gate.wait_idle()
+            await self.gate.wait_for_builds()
             async with self.upstream.download_pacer.turn():
                 if not self._may_probe():
                     return

@@ -197,7 +197,7 @@ class FileSender:
 
     @contextmanager
     def busy(self) -> Iterator[None]:
-        """Count the block as an upload for `wait_idle`."""
+        """Count the block as an upload for `wait_for_uploads`."""
         self._busy += 1
         try:
             yield
@@ -206,7 +206,7 @@ class FileSender:
             if not self._busy:
                 self._idle.unpark_all()
 
-    async def wait_idle(self) -> None:
+    async def wait_for_uploads(self) -> None:
         """Wait until no upload is in flight."""
         while self._busy:
             await self._idle.park()

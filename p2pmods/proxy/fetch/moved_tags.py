@@ -109,7 +109,7 @@ class MovedTagCheck:
                     # The command needs the CPU, and may still fetch the commits that the check needs.
                     while is_running is not None and await trio.to_thread.run_sync(is_running):  # noqa: ASYNC110
                         await trio.sleep(limits.tag_check_delay)
-                    await self._sources.prover.wait_idle()
+                    await self._sources.prover.wait_burst_end()
                 batch = {module: queue.pop(module) for module in list(queue)[:MAX_BATCH_SIZE]}
                 await self._sources.write_behind.wait_empty()
                 with suppress(SourceError, StoreError):

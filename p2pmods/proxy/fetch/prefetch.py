@@ -162,7 +162,7 @@ class Prefetcher:
         async def fetch() -> None:
             Waiters().attach_current_task()
             async with self._idle_lock:  # A command may leave hundreds of these tasks, and only one needs to poll.
-                await self._prover.wait_idle()
+                await self._prover.wait_burst_end()
             async with self._background_limiter, self._pacer.turn():
                 if self._privacy.may_prefetch(key.module.path) and await self._may_fetch():
                     with suppress(FetchFailed, StoreError):

@@ -351,7 +351,7 @@ class Prover:
             # A file in Go's module cache is not ours to move, so each request rejects it.
             self._store.quarantine(stored.key, "does not match the checksum database")
 
-    async def wait_idle(self) -> None:
+    async def wait_burst_end(self) -> None:
         """Wait for a burst of fetches to end, so that the build goes first. Foreground bounds the wait."""
         while pause := self._foreground.burst_delay():  # noqa: ASYNC110 - no event marks the end
             await trio.sleep(pause)
@@ -417,7 +417,7 @@ class Prover:
         """Return the next versions to look up."""
         paths = self.module_cache_paths
         if paths.is_stale:
-            await self.wait_idle()
+            await self.wait_burst_end()
             await trio.to_thread.run_sync(paths.update)
         return await trio.to_thread.run_sync(self._find_due, paths.public)
 
@@ -455,7 +455,7 @@ class Prover:
         async with state.limiter:
             if self._has_failed(state):
                 return
-            await self.wait_idle()
+            await self.wait_burst_end()
             try:
                 await self._ask_home(module)
                 with suppress(NotFound):

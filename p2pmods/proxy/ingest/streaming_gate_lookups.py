@@ -139,7 +139,7 @@ class StreamProver:
                 if self._queue is None:
                     await self._prove(gate, key)
                 else:
-                    await self._queue.wait_idle()
+                    await self._queue.wait_burst_end()
                     await _decide(gate, key, self._queue.prove_in_turn(key.module))
             is_done = True
             scope.cancel()

@@ -230,7 +230,7 @@ class WriteBehind:
         """Commit files until the queue is empty. Those of one module path are committed in order, in one thread."""
         try:
             while self._queue:
-                await self._wait_idle()
+                await self._wait_commit_due()
                 paths = list(self._urgent or islice(self._queue, BATCH_SIZE))
                 is_awaited = bool(self._urgent)
                 self._urgent.clear()
@@ -243,7 +243,7 @@ class WriteBehind:
         finally:
             self._is_draining = False
 
-    async def _wait_idle(self) -> None:
+    async def _wait_commit_due(self) -> None:
         while pause := self._foreground.burst_delay():
             if self._urgent or self._has_reached_limit(2):
                 return

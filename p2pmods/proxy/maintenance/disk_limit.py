@@ -55,7 +55,7 @@ class DiskLimiter:
 
     - `is_offline` says whether the upstream may be unreachable. Zips that no peer has are then evicted last.
     - `locate` returns those of the given zips that peers have.
-    - `wait_idle` returns when no burst of fetches is in progress.
+    - `wait_burst_end` returns when no burst of fetches is in progress.
     - `clock` returns Unix time in seconds.
     - `interest` blocks, and returns who needs each file.
     - `backups` returns the ways to confirm other copies, for one round of evictions.
@@ -71,7 +71,7 @@ class DiskLimiter:
         *,
         is_offline: Callable[[], bool],
         locate: Callable[[Iterable[FileKey]], Awaitable[Collection[FileKey]]],
-        wait_idle: Callable[[], Awaitable[None]],
+        wait_burst_end: Callable[[], Awaitable[None]],
         clock: Callable[[], float],
         interest: Callable[[], Interest],
         backups: Callable[[], Mapping[Backup, Confirm]],
@@ -86,7 +86,7 @@ class DiskLimiter:
         self._limit = limit
         self._is_offline = is_offline
         self._locate = locate
-        self._wait_idle = wait_idle
+        self._wait_burst_end = wait_burst_end
         self._clock = clock
         self.is_stuck = False  # Whether the last check left the store above the high-water mark.
         self.last_copy_bytes = 0  # The size of the protected last copies, if they are the reason for that.
@@ -188,7 +188,7 @@ class DiskLimiter:
         used_bytes = await self._used_bytes()
         last_copy_bytes = 0
         if limit is not None and is_above_high_water(used_bytes, limit):
-            await self._wait_idle()
+            await self._wait_burst_end()
             reason = f"disk_limit: {used_bytes} of {limit} bytes were in use"
             last_copy_bytes = await self._evict(Shortage.within(used_bytes, limit, self._share), reason)
             used_bytes = await self._used_bytes()
@@ -239,7 +239,7 @@ class DiskLimiter:
             try:
                 for start in range(0, len(chosen), self._limits.evict_batch_size):
                     if not is_urgent:
-                        await self._wait_idle()
+                        await self._wait_burst_end()
                     batch = chosen[start : start + self._limits.evict_batch_size]
                     freed += await trio.to_thread.run_sync(eviction.delete, batch, reason)
             finally:

@@ -54,7 +54,7 @@ _FAILURES: Final = (SourceError, SumdbError, StoreError)
 class BucketWriter:
     """Uploads the queued versions, and retries with backoff.
 
-    `wait_idle` returns when no burst of fetches is in progress.
+    `wait_burst_end` returns when no burst of fetches is in progress.
     """
 
     def __init__(
@@ -64,7 +64,7 @@ class BucketWriter:
         files: FileUploader,
         checksums: ChecksumUploader | None,
         *,
-        wait_idle: Callable[[], Awaitable[None]],
+        wait_burst_end: Callable[[], Awaitable[None]],
         limits: UploadLimits,
     ) -> None:
         self._bucket = bucket
@@ -72,7 +72,7 @@ class BucketWriter:
         self._queue = store.bucket_queue
         self._files = files
         self._checksums = checksums
-        self._wait_idle = wait_idle
+        self._wait_burst_end = wait_burst_end
         self._limits = limits
         self._retry = Retry("upload to the bucket", limits.backoff)
         self._token = trio.lowlevel.current_trio_token()
@@ -234,7 +234,7 @@ class BucketWriter:
     async def _yield_to_builds(self) -> None:
         if not self._is_stopping:
             with trio.CancelScope() as self._yielding:
-                await self._wait_idle()
+                await self._wait_burst_end()
 
     @property
     def _has_given_up(self) -> bool:

@@ -352,7 +352,7 @@ async def test_commit_time_is_added_only_for_a_version_with_one_content(world, c
 
 
 @pytest.fixture
-def wait_idle(world, cluster, monkeypatch):
+def wait_for_filler(world, cluster, monkeypatch):
     """A function that waits until the only filler sees no reason for a round. Time alone is never one."""
     world.limits = replace(world.limits, projects=replace(QUICK, poll_interval=0.03, reread_interval=10**9))
     polls = []
@@ -380,7 +380,7 @@ async def start_with_copies(world, cluster, cache, *modules):
 
 
 @pytest.mark.posix("Git")
-async def test_only_the_undisputed_versions_of_the_fetched_upstream_are_added(world, cluster, cache, wait_idle):
+async def test_only_the_undisputed_versions_of_the_fetched_upstream_are_added(world, cluster, cache, wait_for_filler):
     require_git()
     moved, unmerged = (ModuleVersion(f"corp.example/{name}", "v1.0.0") for name in ("moved", "unmerged"))
     node = await start_with_copies(world, cluster, cache, LIB, moved, unmerged)
@@ -393,39 +393,39 @@ async def test_only_the_undisputed_versions_of_the_fetched_upstream_are_added(wo
     await wait_until(lambda: LIB in zips(cache))
     write_files(directory, project_files(world, moved))
     await node.node.commands.projects.follower.check()
-    await wait_idle()
+    await wait_for_filler()
     assert zips(cache) == {LIB}
 
 
 @pytest.mark.limits(maintenance=MaintenanceLimits(link_interval=3600, scan_delay=3600))  # These cause rounds too.
-async def test_each_kind_of_change_causes_a_round(world, cluster, cache, wait_idle):
+async def test_each_kind_of_change_causes_a_round(world, cluster, cache, wait_for_filler):
     while_off, late, fetched = (ModuleVersion(f"corp.example/{name}", "v1.0.0") for name in "abc")
     node = await start_with_copies(world, cluster, cache, LIB, while_off)
     for module in (late, fetched):
         world.upstream.remove(world.publish(module, recorded=False))
     await node.control("POST", "pause", {"paused": True})  # The keeper must not link what `go` fetches.
-    await wait_idle()
+    await wait_for_filler()
     await add_project(world, node, LIB, late, fetched, mode=via_git(cache))
     await wait_until(lambda: LIB in zips(cache))
 
     off = node.node.config.data / off_record.FILE_NAME
-    await wait_idle()
+    await wait_for_filler()
     off.touch()
     await add_project(world, node, while_off, name="other", mode=via_git(cache))
     await node.node.commands.projects.follower.check()
-    await wait_idle()
+    await wait_for_filler()
     off.unlink()
     await wait_until(lambda: while_off in zips(cache))
 
-    await wait_idle()
+    await wait_for_filler()
     await fetch_statuses(node, world.publish(late, recorded=False))
     await wait_until(lambda: late in zips(cache))
 
-    await wait_idle()
+    await wait_for_filler()
     fill_module_cache(world, cache.directory, fetched)
     await wait_until(lambda: has(node, fetched))
 
-    await wait_idle()
+    await wait_for_filler()
     stored = node.node.store.file_rows.get(FileKey(LIB, FileKind.MOD))
     stored.path.chmod(0o600)
     stored.path.write_bytes(bytes(stored.size))
@@ -462,7 +462,7 @@ async def test_a_version_is_added_only_if_that_is_safe(world, cluster, cache, se
     assert zips(cache) == (set() if obstacle else {LIB})
 
 
-async def test_a_clean_in_the_middle_of_a_round_is_not_undone(world, cluster, cache, wait_idle, monkeypatch):
+async def test_a_clean_in_the_middle_of_a_round_is_not_undone(world, cluster, cache, wait_for_filler, monkeypatch):
     node = await start_with_copies(world, cluster, cache, LIB)
     fill_module_cache(world, cache.directory, world.publish(ModuleVersion("corp.example/old", "v1.0.0")))
     add = CacheFiller._add
@@ -476,14 +476,14 @@ async def test_a_clean_in_the_middle_of_a_round_is_not_undone(world, cluster, ca
     monkeypatch.setattr(CacheFiller, "_add", clean_and_add)
     await add_project(world, node, LIB, mode=via_git(cache))
     await wait_until(lambda: WIDGET in zips(cache))
-    await wait_idle()
+    await wait_for_filler()
     assert zips(cache) == {WIDGET}
 
 
 @pytest.mark.limits(maintenance=MaintenanceLimits(link_interval=0.02, link_checks=1))
-async def test_an_added_zip_shares_its_space_with_the_nodes_copy(world, cluster, cache, wait_idle):
+async def test_an_added_zip_shares_its_space_with_the_nodes_copy(world, cluster, cache, wait_for_filler):
     node = await start_with_copies(world, cluster, cache, LIB)
-    await wait_idle()
+    await wait_for_filler()
     await add_project(world, node, LIB, mode=via_git(cache))
     added = await wait_until(lambda: cache.find(FileKey(LIB, FileKind.ZIP)))
     await wait_until(lambda: added.stat().st_nlink == 2)

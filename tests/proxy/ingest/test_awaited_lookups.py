@@ -40,7 +40,7 @@ async def test_peer_waits_three_minutes_for_a_lookup_that_never_ends(autojump_cl
     async def hang(*_):
         await trio.sleep_forever()
 
-    queue = Mock(wait_idle=hang, prove_for_command=hang)
+    queue = Mock(wait_burst_end=hang, prove_for_command=hang)
     prover = StreamProver(queue, nursery, queue=queue, limits=ProofLimits())
     gate = prover.gate_for_upstream(Mock(), FileKey(WIDGET, FileKind.ZIP))
     gate.note_waiter()

@@ -71,7 +71,7 @@ class LimitedStore:
             lambda: self.limit,
             is_offline=lambda: self.is_offline,
             locate=self.locate,
-            wait_idle=self.wait_idle,
+            wait_burst_end=self.wait_burst_end,
             clock=lambda: self.now,
             interest=lambda: Interest(self.demand, self.needed, ()),
             backups=lambda: {Backup.UPSTREAM: self.probe, Backup.UPSTREAM_CONTENT: self.probe},
@@ -87,7 +87,7 @@ class LimitedStore:
         self.queries.append(list(keys))
         return self.on_peers & set(self.queries[-1])
 
-    async def wait_idle(self) -> None:
+    async def wait_burst_end(self) -> None:
         await trio.lowlevel.checkpoint()
         self.idle_waits += 1
 
@@ -238,7 +238,7 @@ async def test_zip_requested_during_eviction_is_kept(limited: LimitedStore, monk
         if limited.zips == [1, 2, 3, 4]:
             limited.store.get_nowait(zip_of(MODULES[1]))
 
-    monkeypatch.setattr(limited.disk_limiter, "_wait_idle", build)
+    monkeypatch.setattr(limited.disk_limiter, "_wait_burst_end", build)
     limited.limit_to_evict(3)
     await limited.disk_limiter.check()
     assert limited.zips == [1, 3, 4]
@@ -247,7 +247,7 @@ async def test_zip_requested_during_eviction_is_kept(limited: LimitedStore, monk
 @pytest.mark.limits(maintenance=MaintenanceLimits(evict_batch_size=1))
 async def test_eviction_waits_for_a_burst_to_end(limited: LimitedStore, monkeypatch: pytest.MonkeyPatch) -> None:
     is_over = trio.Event()
-    monkeypatch.setattr(limited.disk_limiter, "_wait_idle", is_over.wait)
+    monkeypatch.setattr(limited.disk_limiter, "_wait_burst_end", is_over.wait)
     limited.is_offline = True
     limited.limit_to_evict(2)
     async with trio.open_nursery() as nursery:
@@ -542,7 +542,7 @@ async def test_last_copy_that_becomes_needed_during_eviction_is_kept(limited, mo
         if limited.zips == [1, 2, 3, 4]:
             limited.needed = {str(zip_of(MODULES[1]))}
 
-    monkeypatch.setattr(limited.disk_limiter, "_wait_idle", check_out_old_commit)
+    monkeypatch.setattr(limited.disk_limiter, "_wait_burst_end", check_out_old_commit)
     limited.is_offline = True
     limited.limit_to_evict(3)
     await limited.disk_limiter.check()

@@ -216,7 +216,7 @@ async def _collect_garbage(node: Node) -> None:
     collector = GarbageCollector()
     while True:
         await trio.sleep_until(next_tick(GC_POLL_INTERVAL))
-        await node.prover.wait_idle()  # During a burst, the new objects are still in use.
+        await node.prover.wait_burst_end()  # During a burst, the new objects are still in use.
         collector.collect_if_due()
 
 
