@@ -141,7 +141,7 @@ class CacheObserver:
         cache = wanted.cache
         found = {key for patterns in wanted.patterns for key in cache.matching(patterns)}
         present = [key for key in found if not self._placeholders.remove(cache, key)]
-        if record.witness is None:  # A clean would have left no trace.
+        if record.sentinel is None:  # A clean would have left no trace.
             for directory, names in wanted.in_trees.items():
                 record.files |= names if directory in self._unobserved else names & served
         if record.update(cache, present):

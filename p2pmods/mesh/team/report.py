@@ -99,14 +99,14 @@ class TeamView:
         removals, unreviewed = document.rolls.removals, document.rolls.unreviewed()
 
         def describe(node: str) -> NonMember:
-            witness = None if (admission := document.waiting.get(node)) is None else admission.signer
+            admitter = None if (admission := document.waiting.get(node)) is None else admission.signer
             state = "waiting" if node in document.waiting else "removed" if node in removals else "left"
             return {
                 "node_id": node,
                 "name": document.name(node) or None,
                 "state": state,
                 "needs_review": state == "removed" and node in unreviewed,
-                "admitted_by": witness and node_label(witness, {witness: document.name(witness)}),
+                "admitted_by": admitter and node_label(admitter, {admitter: document.name(admitter)}),
             }
 
         def order(item: NonMember) -> tuple[bool, bool, int, str]:

@@ -248,25 +248,25 @@ class Document:
 
     def _admit(self, admissions: Iterable[Signed[Admission]], departed: set[str]) -> list[Signed[Admission]]:
         """Add the seats of the admitted keys, starting with those whose signers were members first."""
-        by_witness: dict[str, list[tuple[Signed[Admission], bytes]]] = {}
+        by_admitter: dict[str, list[tuple[Signed[Admission], bytes]]] = {}
         for signed in admissions:
             if (ticket := signed.invitation) is not None and self.is_open(ticket) and not ticket.body.label:
-                by_witness.setdefault(signed.signer, []).append((signed, ticket.body.id))
+                by_admitter.setdefault(signed.signer, []).append((signed, ticket.body.id))
         accepted: dict[str, Signed[Admission]] = {}
-        witnesses = [node for node, seat in self.seats.items() if seat.standing == Standing.MEMBER]
-        listed = {node for node in witnesses if node not in self._appointed}
+        admitters = [node for node, seat in self.seats.items() if seat.standing == Standing.MEMBER]
+        listed = {node for node in admitters if node not in self._appointed}
         present = 0
-        while witnesses:
-            signed_by_them = (item for node in witnesses for item in by_witness.pop(node, ()))
+        while admitters:
+            signed_by_them = (item for node in admitters for item in by_admitter.pop(node, ()))
             ordered = sorted(signed_by_them, key=lambda item: (item[0].body.at, item[0].id))
-            witnesses = []
+            admitters = []
             for signed, ticket_id in ordered:
                 node = signed.body.claim.node
                 has_room = present < MAX_MEMBERS and len(accepted) < MAX_ADMISSIONS
                 if node not in listed and node not in accepted and has_room:
                     self.seats[node] = Seat(node, Standing.MEMBER.value, ticket_id)
                     accepted[node] = signed
-                    witnesses.append(node)
+                    admitters.append(node)
                     present += node not in departed
         return list(accepted.values())
 

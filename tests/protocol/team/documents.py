@@ -26,10 +26,10 @@ def edit(document, key, now=NOW):
     return Editor(document, key, now)
 
 
-def admit(document, witness, ticket, key, now=NOW):
+def admit(document, admitter, ticket, key, now=NOW):
     claim = claim_for(ticket, IDS[key])
     check_claim(document, IDS[key], claim, clock=now, now=now)
-    return edit(document, witness, now).admit(claim)
+    return edit(document, admitter, now).admit(claim)
 
 
 def office(*members):

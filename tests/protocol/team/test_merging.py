@@ -322,21 +322,21 @@ class Team:
                 machine, Editor(machine.document, ROOT, self.now).dismiss(node, self.new_secret(machine)), event
             )
 
-    def join(self, witness):
+    def join(self, admitter):
         """Let a new key, or one that was removed or has left, try a recent ticket or an old one."""
         key = self.rng.choice([next(self.new_keys), self.rng.choice(self.machines).key])
         invites = [event for event in self.tickets if event.kind == "invite"]
         invite = self.rng.choice([*invites, *invites[-1:] * len(invites)])
         claim = claim_for(self.tickets[invite], IDS[key])
         with suppress(Refusal):
-            check_claim(witness.document, IDS[key], claim, clock=self.now, now=self.now)
-            if IDS[key] not in witness.document.admitted:
+            check_claim(admitter.document, IDS[key], claim, clock=self.now, now=self.now)
+            if IDS[key] not in admitter.document.admitted:
                 self.update(
-                    witness, self.editor(witness).admit(claim), Event("join", IDS[key], ticket=invite), invite
+                    admitter, self.editor(admitter).admit(claim), Event("join", IDS[key], ticket=invite), invite
                 )
-            self.machines.append(machine := DocumentOwner(key, witness.document, witness.knows))
+            self.machines.append(machine := DocumentOwner(key, admitter.document, admitter.knows))
             self.describe(machine, "arrive")
-            self.meet(machine, witness)
+            self.meet(machine, admitter)
 
     def leave(self, machine):
         if machine.node in machine.document.admins:

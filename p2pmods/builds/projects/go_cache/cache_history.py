@@ -4,7 +4,7 @@ People delete a version to get rid of it, usually because its tag has moved. A m
 was deleted or never downloaded, so only this history keeps the node from putting the old content back.
 
 The node does not see everything. It may be stopped, or a file may come and go between two looks. So it also notes one
-file of each cache, the *witness*. If that is gone or has been written again, the cache was cleaned, and may have had
+file of each cache, the *sentinel*. If that is gone or has been written again, the cache was cleaned, and may have had
 any file that the working trees need. A missing or damaged history is replaced on similar assumptions.
 """
 
@@ -33,11 +33,12 @@ if TYPE_CHECKING:
 FILE_NAME: Final = "cache-history.json"
 MAX_FILE_SIZE: Final = 64 << 20  # bytes; about a million files
 MAX_CACHES: Final = 256  # Beyond this, the files of the oldest cache count for every cache.
+_SENTINEL_KEY: Final = "witness"  # in the saved history
 
 log = structlog.get_logger()
 
 
-class _Witness(NamedTuple):
+class _Sentinel(NamedTuple):
     """A file in a cache, and its modification time in nanoseconds."""
 
     path: str
@@ -49,30 +50,30 @@ class _Witness(NamedTuple):
 
 @dataclass(slots=True)
 class CacheRecord:
-    """The names of the files that one cache has had, and its witness unless it was empty. The methods block."""
+    """The names of the files that one cache has had, and its sentinel unless it was empty. The methods block."""
 
     files: set[str] = field(default_factory=set)
-    witness: _Witness | None = None
+    sentinel: _Sentinel | None = None
 
     def was_cleaned(self) -> bool:
         """Return whether the cache has been cleaned since the last call of `update`."""
-        return self.witness is not None and not self.witness.is_intact()
+        return self.sentinel is not None and not self.sentinel.is_intact()
 
     def update(self, cache: ModuleCache, present: Collection[FileKey]) -> bool:
-        """Record the private files that are `present`, choose a new witness, and return `was_cleaned` up to now."""
+        """Record the private files that are `present`, choose a new sentinel, and return `was_cleaned` up to now."""
         self.files.update(map(str, present))
-        witness = _choose_witness(cache, present)
-        was_cleaned = self.was_cleaned()  # In this order, one of the two witnesses sees every clean.
-        self.witness = witness
+        sentinel = _choose_sentinel(cache, present)
+        was_cleaned = self.was_cleaned()  # In this order, one of the two sentinels sees every clean.
+        self.sentinel = sentinel
         return was_cleaned
 
 
-def _choose_witness(cache: ModuleCache, private: Collection[FileKey]) -> _Witness | None:
+def _choose_sentinel(cache: ModuleCache, private: Collection[FileKey]) -> _Sentinel | None:
     """Return a go.mod, which `go` never rewrites. A private one is best, because users may delete only those."""
     for key in chain(sorted(private), (key for key, _ in cache.scan())):
         path = str(cache.download / key.url_path)
         if key.kind is FileKind.MOD and (modified := modified_at(path)):
-            return _Witness(path, modified)
+            return _Sentinel(path, modified)
     return None
 
 
@@ -104,7 +105,7 @@ class CacheHistory:
         if state == self._saved_state:
             return
         caches = {
-            directory: {"files": sorted(record.files), "witness": record.witness}
+            directory: {"files": sorted(record.files), _SENTINEL_KEY: record.sentinel}
             for directory, record in self._records.items()
         }
         write_private_json(self._file, {"anywhere": sorted(self._anywhere), "caches": caches})
@@ -112,7 +113,7 @@ class CacheHistory:
 
     def _state(self) -> object:
         """Return a value that changes with the history, whose sets only grow."""
-        return [(directory, len(record.files), record.witness) for directory, record in self._records.items()]
+        return [(directory, len(record.files), record.sentinel) for directory, record in self._records.items()]
 
 
 def _read(file: Path) -> tuple[set[str], dict[str, CacheRecord]] | None:
@@ -127,7 +128,7 @@ def _read(file: Path) -> tuple[set[str], dict[str, CacheRecord]] | None:
 
 def _parse(saved: Any) -> tuple[set[str], dict[str, CacheRecord]]:
     records = {
-        directory: CacheRecord(_parse_names(item["files"]), _parse_witness(item["witness"]))
+        directory: CacheRecord(_parse_names(item["files"]), _parse_sentinel(item[_SENTINEL_KEY]))
         for directory, item in saved["caches"].items()
     }
     return _parse_names(saved["anywhere"]), records
@@ -139,10 +140,10 @@ def _parse_names(saved: Any) -> set[str]:
     return set(map(str, saved))
 
 
-def _parse_witness(saved: Any) -> _Witness | None:
+def _parse_sentinel(saved: Any) -> _Sentinel | None:
     if saved is None:
         return None
     path, modified = saved
     if b"\0" in os.fsencode(path):
         raise ValueError("invalid path")
-    return _Witness(path, int(modified))
+    return _Sentinel(path, int(modified))

@@ -233,8 +233,8 @@ def _non_member_lines(others: Sequence[NonMember]) -> Iterator[str]:
 
 def describe_non_member(item: NonMember) -> str:
     if item["state"] == "waiting":
-        witness = f", admitted by {printable(item['admitted_by'])}" if item["admitted_by"] else ""
-        return f"waiting for approval{witness}"
+        admitted_by = f", admitted by {printable(item['admitted_by'])}" if item["admitted_by"] else ""
+        return f"waiting for approval{admitted_by}"
     if item["state"] == "left":
         return "has left"
     return "removed by a former administrator" if item["needs_review"] else "removed"
