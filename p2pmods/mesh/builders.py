@@ -404,7 +404,9 @@ def build_discovery(
         if settings.swarm.team_id:  # Its members find each other whatever secret they have.
             tag = entrance(inputs.swarm.name, settings.swarm.team_id).discovery_tag
         # `on_goodbye` is bound late, because discovery needs the channel of hints from `mdns`.
-        mdns = Mdns(node_id, tag, inputs.context.limits.discovery, on_goodbye=lambda node: discovery.withdrawn(node))
+        mdns = Mdns(
+            node_id, tag, inputs.context.limits.discovery, on_goodbye=lambda node: discovery.note_goodbye(node)
+        )
         sources = replace(sources, hints=mdns.hints, dns_lookup=lookup_srv_peers)
     discovery: Discovery = Discovery(
         node_id, dial, sources, needs_no_dial=needs_no_dial, entropy=inputs.entropy, on_hint=on_hint

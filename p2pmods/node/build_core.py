@@ -119,7 +119,7 @@ def build_core(
     return CoreParts(
         projects=Projects(config.data, time.time, context.limits.projects, is_followed=keeps_projects),
         keeps_projects=keeps_projects,
-        # A node that has been turned off still withdraws what it has announced.
+        # A node that has been turned off still delists what it has announced.
         replicates=is_lasting and has_mesh and (not is_off or has_catalogs(config.data)),
         key=key,
         names=MachineNames(config.data, config.name),

@@ -1,4 +1,4 @@
-"""Withdraws GONOPROXY=p2pmods from Go's env file once the node is no longer the only proxy in it.
+"""Removes GONOPROXY=p2pmods from Go's env file once the node is no longer the only proxy in it.
 
 That value makes `go` request private modules through GOPROXY. After `go env -w GOPROXY=…`, it would send their paths
 to the new proxy. The guard removes only that value, and `p2pmods on` restores it. If the user has added patterns to
@@ -44,15 +44,15 @@ class GonoproxyGuard:
         self._settings = settings
         self._file = file
         self._has_failed = False
-        self.has_withdrawn = False  # whether the line is missing because this node has removed it
+        self.has_removed_line = False  # whether the line is missing because this node has removed it
 
     async def run(self) -> None:
         while self._file is not None:
             saved = self._settings.current()[0].saved
             if "GONOPROXY" in saved:
-                self.has_withdrawn = False
+                self.has_removed_line = False
             if self._is_exposed(saved):
-                await self._withdraw(self._file)
+                await self._remove_gonoproxy(self._file)
             interval = POLL_INTERVAL if is_via_node(saved.get("GONOPROXY", "")) else IDLE_INTERVAL
             await trio.sleep_until(next_tick(interval))
 
@@ -64,14 +64,14 @@ class GonoproxyGuard:
         go = go_report(self._data, saved, self._url)
         return go["set_up"] and not go["strict"]
 
-    async def _withdraw(self, file: Path) -> None:
+    async def _remove_gonoproxy(self, file: Path) -> None:
         try:
             content = await trio.to_thread.run_sync(read_regular, file, MAX_ENV_FILE_SIZE)
             await trio.sleep(SETTLE_DELAY)
             if self._is_exposed(parse_env_file(content)) and await trio.to_thread.run_sync(
                 remove_line, file, content, self._settings.get("GOPRIVATE")
             ):
-                self.has_withdrawn = True
+                self.has_removed_line = True
                 log.warning("removed GONOPROXY from Go's settings, because the node is no longer the only proxy")
         except OSError as error:
             if not self._has_failed:  # `status` keeps reporting the leak.

@@ -94,7 +94,7 @@ class StatusReporter:
             report["bucket"] = bucket
         if (https := self.api.server.https) is not None:
             report["https"] = {"url": self.api.server.https_url, "expires": https.certificate.expires_at()}
-        if core.gonoproxy_guard.has_withdrawn:
+        if core.gonoproxy_guard.has_removed_line:
             report["gonoproxy_withdrawn"] = True
         if self.api.server.docker is not None:
             report["docker"] = self.api.server.docker.report()

@@ -49,8 +49,8 @@ def _write_proxy(world: ParityWorld) -> None:
         file.write_bytes(body)
 
 
-def _withdraw(world: ParityWorld) -> None:
-    world.withdraw(NEWER)
+def _delete_newer(world: ParityWorld) -> None:
+    world.delete_from_proxies(NEWER)
 
 
 def _uploaded(name: str, data: bytes) -> ParityCase:
@@ -66,11 +66,14 @@ FAILING_UPSTREAM: Final = (
     ),
     ParityCase("a new version: go get @latest", (NEWEST, _release, NEWEST)),
     ParityCase("a new version: go list -m -versions", (NEWEST, _release, "go list -m -versions example.org/greet")),
-    ParityCase("deleted: go list -m -u all", (NEWEST, _withdraw, "go list -m -u all")),
+    ParityCase("deleted: go list -m -u all", (NEWEST, _delete_newer, "go list -m -u all")),
     ParityCase(
-        "deleted: go get -u", (f"{NEWEST} && go clean -modcache", _withdraw, f"go get -u example.org/greet{_SHOW}")
+        "deleted: go get -u",
+        (f"{NEWEST} && go clean -modcache", _delete_newer, f"go get -u example.org/greet{_SHOW}"),
     ),
-    ParityCase("deleted: go get -u, module cache kept", (NEWEST, _withdraw, f"go get -u example.org/greet{_SHOW}")),
+    ParityCase(
+        "deleted: go get -u, module cache kept", (NEWEST, _delete_newer, f"go get -u example.org/greet{_SHOW}")
+    ),
     *(
         ParityCase(f"{code} to /sumdb/…/supported", (fails("/supported", status(code)), GET))
         for code in (400, 403, 404, 500, 501)

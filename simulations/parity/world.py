@@ -75,7 +75,7 @@ class ParityWorld:
         for server in servers or (self.proxy, self.secure, self.spare):
             server.add(module, data, mod=mod)
 
-    def withdraw(self, module: ModuleVersion) -> None:
+    def delete_from_proxies(self, module: ModuleVersion) -> None:
         """Delete a version from every proxy. It remains in the database."""
         for server in (self.proxy, self.secure, self.spare):
             server.remove(module)

@@ -69,7 +69,7 @@ class Confirmations:
     def _find_holders(self, team: TeamNeeds, needs: Collection[Need]) -> dict[Need, set[str]]:
         """Return whom to ask about each file. A team cannot answer for a project that it may not know of."""
         entries = self._last_copies.record().entries.items()
-        others = (entry for owner, entry in entries if owner.team != team.key or entry.state is State.WITHDRAWN)
+        others = (entry for owner, entry in entries if owner.team != team.key or entry.state is State.DELISTED)
         excluded = {need.name for entry in others for need in entry.needs}
         holders = team.holders([need for need in needs if need.name not in excluded], only_online=True)
         return {need: nodes for need, nodes in holders.items() if len(nodes) >= ENOUGH_COPIES}

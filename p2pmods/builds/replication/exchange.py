@@ -85,7 +85,7 @@ class CatalogExchange:
             for team in list(self.teams.values()):
                 team.catalogs.expire(team.mesh.policy.access.is_member, now=time.time())
                 if team.mesh.policy.is_serving:
-                    if not foreground.has_priority:  # Notices still go out, because one may withdraw a project.
+                    if not foreground.has_priority:  # Notices still go out, because one may delist a project.
                         await self._read_logs(team)
                     await self._notify_neighbors(team)
                 await self._save(team)

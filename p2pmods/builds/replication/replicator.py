@@ -103,7 +103,7 @@ class Replicator:
         while True:
             await trio.sleep_until(next_tick(self._limits.poll_interval))
             if state != self._state():
-                if exclusions is self._planner.projects.exclusions:  # A withdrawal does not wait.
+                if exclusions is self._planner.projects.exclusions:  # Delisting a project does not wait.
                     if time.monotonic() < self._next_plan_at:
                         continue
                     await self._gate.wait_for_builds()
@@ -141,7 +141,7 @@ class Replicator:
         here = no_go()
         own_platform = "seed" if self._planner.is_seed else f"{here.system}-{here.machine}"
         for team, view in zip(teams, views, strict=True):
-            # An empty catalog withdraws an earlier one.
+            # An empty catalog delists the projects of an earlier one.
             if (any(view.role) or view.node in view.members) and team.mesh.policy.access.is_member(view.node):
                 platform = own_platform if view.role.announces else ""
                 sets, complete = plan.announced[view.name], plan.complete[view.name]

@@ -133,7 +133,7 @@ def needs_to_pass_on(
     present = present_members(members)
     found: dict[str, set[Need]] = {}
     for owner, (needs, state) in record.entries.items():
-        if owner.team == team and state is not State.WITHDRAWN:
+        if owner.team == team and state is not State.DELISTED:
             chosen = needs if owner.project == INHERITED else select_irreplaceable(needs, vanished)
             is_announced = state is State.SEEN and owner.member in present
             if unoffered := [need for need in chosen if not (is_announced and need.size)]:

@@ -378,7 +378,7 @@ class Memberships:
     def with_public(self, *, is_member: bool) -> Memberships:
         """Return the memberships after joining or leaving the public swarm.
 
-        Rejoining only withdraws the earlier choice, so that a team that is put in the setting later still replaces
+        Rejoining only cancels the earlier choice, so that a team that is put in the setting later still replaces
         the public swarm.
         """
         if is_member and self.setting.secret is None:

@@ -151,7 +151,7 @@ class StoreAdvertiser:
         if shareable is not None:
             self._offer(shareable)
         elif self._offered.pop(key, None) is not None:
-            self._advertiser.withdraw(key_of_file(self._swarm, key))
+            self._advertiser.unadvertise(key_of_file(self._swarm, key))
 
     def _offer(self, stored: StoredFile) -> None:
         if not self._policy.may_advertise(stored) or not stored.sha256:

@@ -153,7 +153,7 @@ class Candidates:
         """Record that packets pass between this machine and that of `node_id` on the current network."""
         self._reachable[node_id] = None
 
-    def withdraw(self, node_id: str) -> None:
+    def note_goodbye(self, node_id: str) -> None:
         """Record that a node no longer announces itself. Its addresses stay, because anyone can forge a goodbye."""
         for entry in self._entries.values():
             if entry.node_id == node_id:

@@ -170,9 +170,9 @@ class Discovery:
                 self._resolved[peer] = ()
                 self._set_resolved(peer, (peer,) if parse_ip(peer.host) else ())
 
-    def withdrawn(self, node_id: str) -> None:
-        """Record that a node has withdrawn its mDNS announcement."""
-        self._candidates.withdraw(node_id)
+    def note_goodbye(self, node_id: str) -> None:
+        """Record that a node has ended its mDNS announcement."""
+        self._candidates.note_goodbye(node_id)
 
     def set_effort(self, effort: DiscoveryEffort) -> None:
         self._candidates.effort = effort

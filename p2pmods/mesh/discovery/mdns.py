@@ -49,7 +49,7 @@ MAX_ADDRESSES: Final = 8  # addresses used from one response
 class Hint:
     """An unverified claim that `node_id` listens at `addresses`, which are IP addresses with a scope if link-local.
 
-    A hint without addresses claims that the node has withdrawn its announcement.
+    A hint without addresses claims that the node has ended its announcement.
     """
 
     node_id: str
@@ -156,7 +156,7 @@ class MdnsSession:
         return ""
 
     def stop(self) -> None:
-        """Withdraw the announcement and make `run` return."""
+        """End the announcement and make `run` return."""
         self._stopped = True
         self._wake()
 
@@ -235,7 +235,7 @@ class MdnsSession:
         self._woken.clear()
 
     async def _register(self, instances: Iterable[AsyncZeroconf], *, is_announced: bool) -> bool:
-        """Start or withdraw the announcement as requested, and return whether the node is now announced."""
+        """Start or end the announcement as requested, and return whether the node is now announced."""
         announces = self._announces
         for instance in instances:
             if announces and not is_announced:
@@ -356,7 +356,7 @@ class MdnsStatistics:
 class Mdns:
     """Announces this node and finds the other nodes of its swarm.
 
-    `tag` is the swarm's `discovery_tag`. `on_goodbye` is called when a node withdraws its announcement.
+    `tag` is the swarm's `discovery_tag`. `on_goodbye` is called when a node ends its announcement.
     """
 
     def __init__(
@@ -404,7 +404,7 @@ class Mdns:
         return MdnsStatistics(self._hints, self._dropped, self._problem)
 
     async def run(self, local_addresses: LocalAddresses) -> None:
-        """Run until canceled, then withdraw the announcement."""
+        """Run until canceled, then end the announcement."""
         self._local_addresses = local_addresses
         while True:
             self._wake = trio.Event()

@@ -84,14 +84,14 @@ class Advertiser:
         homes = self._homes[holding.key] = self._recipients(holding.key)
         for home in homes:
             self._activate_log(home).put(holding.key, holding)
-        self._withdraw_from(before, holding.key, keep=homes)
+        self._unadvertise_from(before, holding.key, keep=homes)
 
-    def withdraw(self, key: bytes) -> None:
+    def unadvertise(self, key: bytes) -> None:
         """Stop advertising this node's copy of `key`. If a leaf has the file, advertise the leaf instead."""
         if key in self._leaf_holdings:
             self.advertise(self._leaf_holdings[key])
         elif self._holdings.pop(key, None) is not None:
-            self._withdraw_from(self._homes.pop(key), key)
+            self._unadvertise_from(self._homes.pop(key), key)
 
     def advertise_for_leaf(self, key: bytes, holding: LeafHolding | None) -> None:
         """Set the leaf to advertise for `key` when this node lacks the file. None means that no leaf has it."""
@@ -100,7 +100,7 @@ class Advertiser:
         else:
             self._leaf_holdings[key] = holding
         if key not in self._holdings or isinstance(self._holdings[key], LeafHolding):
-            self.withdraw(key)
+            self.unadvertise(key)
 
     def on_connected(self, node: str) -> None:
         """Handle a new link to `node`.
@@ -147,7 +147,7 @@ class Advertiser:
         is_own = not isinstance(self._holdings[key], LeafHolding)
         return tuple([home for home in homes if is_own or home not in self._legacy_directors])
 
-    def _withdraw_from(self, homes: Iterable[str], key: bytes, keep: tuple[str, ...] = ()) -> None:
+    def _unadvertise_from(self, homes: Iterable[str], key: bytes, keep: tuple[str, ...] = ()) -> None:
         for home in homes:
             if home in self._directors and home not in keep:
                 self._activate_log(home).put(key, None)
@@ -168,7 +168,7 @@ class Advertiser:
         for home in after:
             if home not in informed:
                 self._activate_log(home).put(key, self._holdings[key])
-        self._withdraw_from(informed, key, keep=after)
+        self._unadvertise_from(informed, key, keep=after)
 
     def answered(self, ask_id: int, response: AdvertAck, *, now: float) -> None:
         """Process a home's response, which either acknowledges the advert or asks for a new log."""

@@ -318,7 +318,7 @@ class Prover:
         if stored.h1 == expected.h1:
             self._store.add_evidence(stored, expected.evidence)
             return True
-        self._withdraw_mismatch(
+        self._reject_mismatch(
             stored, ChecksumMismatch(stored.key, expected.h1, stored.h1, expected.evidence, stored.source)
         )
         return False
@@ -343,7 +343,7 @@ class Prover:
         self._store.pinned.quarantine(pinned, "does not match the checksum database")
         return False
 
-    def _withdraw_mismatch(self, stored: StoredFile, mismatch: ChecksumMismatch) -> None:
+    def _reject_mismatch(self, stored: StoredFile, mismatch: ChecksumMismatch) -> None:
         self._alarms.checksum_mismatch(mismatch, stored.path)
         if stored.proven:
             self._store.poison(stored.key, "the checksum database returned two different hashes for it")

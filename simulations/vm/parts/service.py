@@ -135,7 +135,7 @@ def repair(office: Office) -> None:
     check = office.report.check
     ada = office.member("ada")
     office.download(ada)
-    with check("the node withdraws GONOPROXY, and `on` repairs the setup"):
+    with check("the node removes GONOPROXY, and `on` repairs the setup"):
         ada.run(f"go env -w GOPROXY={office.upstream.url}")
         ada.wait_until('test "$(go env GONOPROXY)" = "$(go env GOPRIVATE)"')
         ada.run("p2pmods on", prints="repaired")

@@ -21,7 +21,7 @@ def sighting_of(needs, present, **more):
 
 
 def passed_on(record):
-    return {need for entry in record.entries.values() if entry.state is not State.WITHDRAWN for need in entry.needs}
+    return {need for entry in record.entries.values() if entry.state is not State.DELISTED for need in entry.needs}
 
 
 @pytest.mark.parametrize("max_retired", [500, 1])

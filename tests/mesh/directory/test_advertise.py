@@ -1,4 +1,4 @@
-"""Verified files are advertised to their homes, and withdrawn when they are gone."""
+"""Verified files are advertised to their homes, and unadvertised when they are gone."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ async def poison(ann: Client, module: ModuleVersion) -> None:
 
 
 @pytest.mark.parametrize("delete", [remove, quarantine, poison], ids=lambda verb: verb.__name__)
-async def test_deleted_files_are_withdrawn(pair: HostilePair, delete: Callable[..., object]) -> None:
+async def test_deleted_files_are_unadvertised(pair: HostilePair, delete: Callable[..., object]) -> None:
     module, other = pair.next_version(), pair.next_version()
     await download(pair, module)
     await download(pair, other)
@@ -102,7 +102,7 @@ async def test_evicted_zip_is_advertised_again_once_refetched(pair: HostilePair)
     await wait_advertised(pair, keys(module) | keys(other))
 
 
-async def test_pausing_withdraws_all_and_resuming_readvertises(pair: HostilePair) -> None:
+async def test_pausing_unadvertises_all_and_resuming_readvertises(pair: HostilePair) -> None:
     module = pair.next_version()
     await download(pair, module)
     await wait_advertised(pair, keys(module))

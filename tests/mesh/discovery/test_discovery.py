@@ -367,7 +367,7 @@ async def test_only_announced_nodes_that_were_never_reachable_count_as_unrespons
     discovery = network.discovery(AddressSources(hints=hints))
     events = {
         "announces": lambda: send.send_nowait(Hint(BOB, (BOB_ADDRESS,))),
-        "says goodbye": lambda: discovery.withdrawn(BOB),
+        "says goodbye": lambda: discovery.note_goodbye(BOB),
         "was linked": lambda: discovery.met(BOB),
         "we move": lambda: discovery.on_network_changed(LOCAL),
         "drops": lambda: None,

@@ -103,7 +103,7 @@ async def test_the_goodbye_of_a_stopping_node_is_reported(mdns_tag: str) -> None
         await wait_until(lambda: bob in goodbyes)
 
 
-async def test_stopping_node_withdraws_its_announcement(mdns_tag: str) -> None:
+async def test_stopping_node_ends_its_announcement(mdns_tag: str) -> None:
     removed = trio.Event()
     token = trio.lowlevel.current_trio_token()
     async with announced(mdns_tag, 4001) as (ann, _):

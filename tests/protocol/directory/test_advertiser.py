@@ -74,12 +74,12 @@ def test_each_home_learns_only_its_own_keys() -> None:
         assert network.keys_at(home) == network.keys_for(home, list(range(50)))
 
 
-def test_withdrawn_key_is_removed_from_all_homes() -> None:
+def test_unadvertised_key_is_removed_from_all_homes() -> None:
     network = AdvertNetwork(HOMES)
     network.ann.advertise(holding(1))
     network.run_until_idle()
-    network.ann.withdraw(holding(1).key)
-    network.ann.withdraw(holding(2).key)
+    network.ann.unadvertise(holding(1).key)
+    network.ann.unadvertise(holding(2).key)
     network.run_until_idle()
     assert all(network.keys_at(home) == set() for home in HOMES)
 
@@ -122,7 +122,7 @@ def test_home_that_lost_its_state_gets_the_full_list() -> None:
     network.run_until_idle()
     network.homes[HOMES[0]].clear()
     network.ann.advertise(holding(5))
-    network.ann.withdraw(holding(0).key)
+    network.ann.unadvertise(holding(0).key)
     network.run_until_idle()
     assert network.keys_at(HOMES[0]) == {holding(n).key for n in range(1, 6)}
 
@@ -183,13 +183,13 @@ def test_provider_respects_the_key_limit_of_a_home() -> None:
         network.ann.advertise(holding(number))
     network.run_until_idle()
     assert sum(len(ask.message.added) for ask in network.sent) == 5
-    network.ann.withdraw(holding(0).key)
-    network.ann.withdraw(holding(8).key)
+    network.ann.unadvertise(holding(0).key)
+    network.ann.unadvertise(holding(8).key)
     network.ann.advertise(holding(9))
     network.run_until_idle()
     assert network.keys_at(HOMES[0]) == {holding(number).key for number in (1, 2, 3, 4, 9)}
     network.homes[HOMES[0]].clear()
-    network.ann.withdraw(holding(9).key)
+    network.ann.unadvertise(holding(9).key)
     network.run_until_idle()
     assert network.keys_at(HOMES[0]) == {holding(number).key for number in (1, 2, 3, 4, 5)}
 
@@ -203,7 +203,7 @@ def test_the_rate_limit_is_shared_by_all_homes() -> None:
     assert len(network.sent) <= 8
     network.sent.clear()
     for number in range(200):
-        network.ann.withdraw(holding(number).key)
+        network.ann.unadvertise(holding(number).key)
         network.ann.advertise(holding(number + 200))
     for _ in range(20):
         network.step(0.05)
@@ -265,7 +265,7 @@ def test_least_recently_active_provider_is_evicted_at_the_log_limit() -> None:
 @given(
     st.lists(
         st.tuples(
-            st.sampled_from(["hold", "withdraw", "views", "lose request", "lose response", "forget", "step"]),
+            st.sampled_from(["hold", "unadvertise", "views", "lose request", "lose response", "forget", "step"]),
             st.integers(0, 7),
         ),
         max_size=40,
@@ -277,8 +277,8 @@ def test_homes_converge_on_the_advertised_files(history: list[tuple[str, int]]) 
         if action == "hold":
             network.ann.advertise(holding(number))
             held.add(number)
-        elif action == "withdraw":
-            network.ann.withdraw(holding(number).key)
+        elif action == "unadvertise":
+            network.ann.unadvertise(holding(number).key)
             held.discard(number)
         elif action == "views":
             network.view.set_view(View(frozenset(HOMES[: number % 5 + 1])))

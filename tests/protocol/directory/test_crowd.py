@@ -114,7 +114,7 @@ def test_leaf_advertises_to_two_directors_and_all_homes_learn_of_it():
     assert {to for sender, to in network.sent if sender == leo.id} == set(DIRECTORS[:2])
     home = network.nodes[homes(holding(0).key, DIRECTORS)[0]]
     assert home.providers.book.get(leo.id) == LEAVES[0].record
-    leo.advertiser.withdraw(holding(0).key)
+    leo.advertiser.unadvertise(holding(0).key)
     assert network.providers(0) == set()
 
 
@@ -132,7 +132,7 @@ def test_director_advertises_itself_while_it_has_the_file():
     leo, director = network.leaf(LEAVES[0], 1, via_directors=(DIRECTORS[0],)), network.nodes[DIRECTORS[0]]
     director.advertiser.advertise(holding(1))
     assert network.providers(1) == {director.id}
-    director.advertiser.withdraw(holding(1).key)
+    director.advertiser.unadvertise(holding(1).key)
     assert network.providers(1) == {leo.id}
 
 
@@ -178,7 +178,7 @@ def test_director_limits_keys_per_leaf_and_in_total():
         assert len(director.leaves) == kept
 
 
-def test_director_cannot_withdraw_another_directors_entry_for_a_leaf():
+def test_director_cannot_unadvertise_another_directors_entry_for_a_leaf():
     home, held = (
         ProviderRecords(Random(1), limits=DirectoryLimits()),
         (LeafFiles(LEAVES[0].record, (holding_for(KEY),)),),

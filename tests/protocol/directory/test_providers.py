@@ -49,7 +49,7 @@ def test_excluded_nodes_are_not_listed(table: ProviderTable) -> None:
     assert provider_ids(table, holding(), without=frozenset([ANN])) == {BOB}
 
 
-def test_withdrawn_file_is_not_listed(table: ProviderTable) -> None:
+def test_unadvertised_file_is_not_listed(table: ProviderTable) -> None:
     table.add(ANN, holding(), now=0)
     table.remove(ANN, holding().key)
     table.remove(ANN, holding().key)

@@ -191,7 +191,7 @@ class LastCopies:
         """Return the record to assume if the real one is lost."""
         stored = (file for page in self._store.pages() for file in page)
         needs = (Need(str(file.key), file.h1) for file in (*stored, *self._store.pinned.all_files()) if file.h1)
-        return LastNeeds({Owner("", "", MERGED): Entry(_encodable(needs), State.WITHDRAWN)})
+        return LastNeeds({Owner("", "", MERGED): Entry(_encodable(needs), State.DELISTED)})
 
     def _save_later(self, record: LastNeeds) -> None:
         self.file.save_later(record.to_json)

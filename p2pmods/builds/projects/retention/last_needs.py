@@ -40,7 +40,7 @@ class State(StrEnum):
 
     SEEN = "seen"
     ABSENT = "absent"  # Its member has gone.
-    WITHDRAWN = "withdrawn"  # Its member has stopped listing it. It may be hidden now, so it is not passed on.
+    DELISTED = "withdrawn"  # Its member has stopped listing it. It may be hidden now, so it is not passed on.
 
 
 class Entry(NamedTuple):
@@ -160,12 +160,12 @@ def _replace_seen(entries: dict[Owner, Entry], sighting: Sighting, find_kept: Fi
 def _retire_missing(entries: dict[Owner, Entry], sighting: Sighting, find_kept: FindKept) -> None:
     kept_of = cache(lambda needs: tuple(find_kept(needs)))
     for owner, (needs, state) in entries.items():
-        if owner.team not in sighting.teams or owner in sighting.needs or state is State.WITHDRAWN:
+        if owner.team not in sighting.teams or owner in sighting.needs or state is State.DELISTED:
             continue
         kept = kept_of(needs) if state is State.SEEN else needs
         was_unlisted = (owner.team, owner.member) in sighting.expired and owner.project != INHERITED
-        is_withdrawn = (sighting.is_present(owner) or was_unlisted) and owner.project != PUBLISHED
-        entries[owner] = Entry(kept, State.WITHDRAWN if is_withdrawn else State.ABSENT)
+        is_delisted = (sighting.is_present(owner) or was_unlisted) and owner.project != PUBLISHED
+        entries[owner] = Entry(kept, State.DELISTED if is_delisted else State.ABSENT)
 
 
 def _inherit(entries: dict[Owner, Entry], sighting: Sighting, find_kept: FindKept) -> None:
@@ -174,8 +174,8 @@ def _inherit(entries: dict[Owner, Entry], sighting: Sighting, find_kept: FindKep
         if sighting.is_present(owner):
             continue
         old = entries.get(owner)
-        if old is not None and old.state is State.WITHDRAWN:  # The member has gone for a second time.
-            _add(entries, owner._replace(project=MERGED), entries.pop(owner).needs, State.WITHDRAWN)
+        if old is not None and old.state is State.DELISTED:  # The member has gone for a second time.
+            _add(entries, owner._replace(project=MERGED), entries.pop(owner).needs, State.DELISTED)
         known = entries.get(owner, Entry(())).needs
         _add(entries, owner, find_kept(needs.difference(known)), State.ABSENT)
     for owner, entry in entries.items():

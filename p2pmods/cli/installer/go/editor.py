@@ -243,26 +243,26 @@ def plan(state: GoState, wanted: Wanted) -> Change:
     for name in GO_NAMES:
         old = state.saved[name]
         items, _ = split_via_node(old)
-        is_withdrawn = name == "GONOPROXY" and is_via_node(old) and has_users_patterns(old) and not may_use_node
-        if is_withdrawn:
+        drops_via_node = name == "GONOPROXY" and is_via_node(old) and has_users_patterns(old) and not may_use_node
+        if drops_via_node:
             items = without_via_node(old, state.saved["GOPRIVATE"], state.goprivate)
-        earlier = [*state.added[name], *(state.added["GOPRIVATE"] if is_withdrawn else ())]
+        earlier = [*state.added[name], *(state.added["GOPRIVATE"] if drops_via_node else ())]
         ours = [item for item in earlier if wanted.private.matches(item) or wanted.kept.matches(item)]
         rest = ",".join(item for item in items.split(",") if item in ours or item not in earlier)
         new = list(split_patterns(_missing_patterns(state, name, rest, wanted.private, may_use_node=may_use_node)))
         value = ",".join(filter(None, [rest, *new]))
-        stage = Stage.HIDE if new or is_withdrawn else Stage.REVEAL
+        stage = Stage.HIDE if new or drops_via_node else Stage.REVEAL
         if name == "GONOPROXY" and value in ("", VIA_NODE):
             value = VIA_NODE if wanted.via_node and is_strict else ""
             stage = Stage.REVEAL if value else Stage.HIDE
         added[name] = list(dict.fromkeys([*ours, *new]))
-        # Until GOPROXY is repaired, the running node may withdraw GONOPROXY at any moment.
-        may_be_withdrawn = value == VIA_NODE and not state.is_strict
+        # Until GOPROXY is repaired, the running node may remove GONOPROXY at any moment.
+        may_be_removed = value == VIA_NODE and not state.is_strict
         if name == "GONOPROXY":
             value = ",".join(
                 via_node_except(wanted.direct) if item == VIA_NODE else item for item in value.split(",")
             )
-        if value != old or may_be_withdrawn:
+        if value != old or may_be_removed:
             edits.append(Edit(stage, name, value or None))
     return Change(state, tuple(sorted(edits, key=lambda edit: edit.stage)), record, added)
 

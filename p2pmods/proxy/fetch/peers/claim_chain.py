@@ -127,7 +127,7 @@ class ClaimChain:
             buffer = self.peers.new_buffer(mesh, self.key, self.new_spool())
             unused.callback(buffer.discard)
             while True:
-                sharing.close()  # Withdraw the download of the previous source, if that has failed.
+                sharing.close()  # Stop sharing the download of the previous source, if that has failed.
                 source, result, incoming = await claim.next_source(), None, None
                 claim.is_passed_on = isinstance(source, GoUpstream) and bool(later)
                 with claim.trying(source):

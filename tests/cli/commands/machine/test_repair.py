@@ -76,7 +76,7 @@ def is_service() -> bool:
 
 
 @pytest.mark.parametrize("template", ["{other},direct", "{node}|{other}", "{other},{node}"])
-async def test_the_node_withdraws_gonoproxy_and_on_repairs_the_setup(ann: Machine, template: str) -> None:
+async def test_the_node_removes_gonoproxy_and_on_repairs_the_setup(ann: Machine, template: str) -> None:
     own = await ann.go_env("GOPROXY")
     await ann.set_up(*TEAM)
     set_up = read_env_file(ann.goenv)
