@@ -1,8 +1,10 @@
 """A history of when `go` commands ran, which is used to tell which command wrote a cache entry.
 
-The `go` command records the time of writing in each entry. An entry is trusted if an ordinary command (see
-`eligibility.py`) was using its cache at that time, and no other kind of command was. Doubt costs only CPU time,
-because the node then recompiles the package.
+The node may sign a compiled package only if it knows how the package was compiled, but an entry in Go's build cache
+does not name its command. It does have the time at which it was written.
+
+So an entry is trusted if an ordinary command (see `eligibility.py`) was using its cache at that time, and no other
+kind of command was. Doubt costs only CPU time, because the node then recompiles the package.
 """
 
 from __future__ import annotations

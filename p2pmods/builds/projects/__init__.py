@@ -1,5 +1,9 @@
 """The projects that this machine builds, and the files that they need.
 
+To build offline, a project must have its dependencies on this machine before the outage begins. So the node remembers
+each project that a command uses, and works out its *needs*: the module files and toolchains that `go` would download
+for it.
+
 Sessions add projects to the list in `known`. `follower.py` keeps their needs up to date, using `repository_needs.py`
 for their commits. `reports.py` and `gaps.py` say what is missing, and `p2pmods.builds.replication` fetches it.
 

@@ -1,8 +1,9 @@
 """Works out which files a project's Git repositories need besides those of the project's working tree.
 
-The `fetched` needs are the project's own in the commits that the user will merge next, and count as part of the
-project. The `rest` are those of all modules at the refs that `refs.py` chooses, so that a release, another branch or
-another module also builds during an outage.
+During an outage, the user may merge commits that Git has already fetched, or switch to another branch. Those commits
+can require versions that the working tree does not. So each project has two more lists of files. `fetched` is for the
+project itself in the commits that the user will merge next, and counts as part of the project. `rest` is for all
+modules in the repository, at the branches and tags that `git/refs.py` chooses.
 
 A repository may have hundreds of projects in its worktrees. They are updated together in a *round*, which reads each
 thing once.

@@ -1,5 +1,8 @@
 """Keeps the files that projects need before a build asks for them: this machine's projects, and its teammates'.
 
+A cache that only has earlier downloads fails when a needed file is on a laptop that has left. So each member of a
+team announces a signed *catalog*, which lists the files of its projects in *sets*, and other members copy those sets.
+
 `keeper.py` fetches what this machine's projects need. For a team, start with `replicator.py`, which announces those
 projects and copies the teammates' ones:
 

@@ -1,5 +1,8 @@
 """Decides which teams may learn of the needs of a project or a command.
 
+A list of dependencies reveals what someone works on, and one machine may be in the teams of several organizations. So
+each team is told only about some repositories.
+
 No team learns of a local or a removed repository. If one of a repository's modules has a path that is private to a
 team, only that team learns of the repository, even after this machine has left the team. Needs from an unknown
 location are announced only to a team that may learn of every location.

@@ -1,7 +1,8 @@
 """Fits any number of projects into the limited number of sets in a catalog.
 
-Each project has its own set as long as they all fit, because a teammate keeps a set whole or not at all. Otherwise
-the projects of the largest repositories share their sets, and as a last resort different repositories do.
+A member announces its files in a catalog, which has room for a limited number of lists, or *sets*. A teammate copies
+a set whole or not at all, so one set for each project works best, but a machine may have too many projects for that.
+The projects of the largest repositories then share their sets, and as a last resort different repositories do.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Looks at Go's module caches, and keeps their history up to date. See `p2pmods.builds.projects.go_cache.cache_history`."""
+"""Watches which private files enter and leave Go's module caches.
+
+`go` fetches private modules from Git, and users delete them, without a request to the node. But `cache_filler.py`
+must never restore a version that the user has deleted. So the observer lists the private files in each cache, and
+records them in the history that `p2pmods.builds.projects.go_cache.cache_history` describes.
+"""
 
 from __future__ import annotations
 

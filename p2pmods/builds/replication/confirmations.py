@@ -1,8 +1,11 @@
 """Asks teammates whether they keep some files, before this node deletes its own copies, and answers them in turn.
 
-A catalog may be weeks old, so only a direct answer counts. A node confirms a file after reading it back, and only if
-its own record protects it. It confirms nothing between its own question and the deletion that follows. Of the nodes
-that delete a file, the last one to ask therefore relies on members that still have it.
+A node that is short of space may delete an irreplaceable file if enough teammates keep it. But their catalogs may be
+weeks old, and two nodes could each delete their copy because the other has one.
+
+So only a direct answer counts. A node confirms a file after reading it back, and only if its own record of last needs
+protects the file from eviction. It confirms nothing between its own question and the deletion that follows. Of the
+nodes that delete a file, the last one to ask therefore relies on members that still have it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""The files that this machine wants kept besides those of its projects."""
+"""The files that this machine wants kept besides those of its projects.
+
+A project's go.sum does not cover a whole day of offline work. The user also runs tools, switches branches and builds
+other modules of the repository. The *extras* are the files for that: those that commands have used recently, and
+those that the rest of each repository needs.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Decides when the node may download files that no command is waiting for."""
+"""Decides when the node may download files that no command is waiting for.
+
+Background downloads compete with the user's builds for the network, the CPU and the disk. So they wait while a build
+runs, but only for a limited time, because some machines are always building. They do not start at all while the
+network policy forbids them.
+"""
 
 from __future__ import annotations
 

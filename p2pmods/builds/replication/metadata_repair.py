@@ -1,8 +1,11 @@
-"""Gets the metadata that a copy lacks from teammates, because a first attempt has failed or a file was damaged.
+"""Gets the metadata that a copied module lacks from teammates.
 
-Without a go.sum, a private copy is usable only with its manifest or the statement of its witness, and a vanished zip
-only with its go.mod and checksum record. Every copy needs its `.info` for the commit time. The gaps are found on
-disk, so a restart forgets none.
+A zip alone may be useless in an outage, and its metadata can be missing after a failed download or damage on disk.
+Without a go.sum, a private copy needs its signed manifest or a statement from its *witness*, the member that fetched
+it from Git. A zip that has vanished from the upstream needs its go.mod and checksum record. Every copy needs its
+`.info` for the commit time.
+
+The gaps are found on disk, so a restart forgets none.
 """
 
 from __future__ import annotations

@@ -1,8 +1,12 @@
-"""Translates between a team's catalogs and the record of last needs, in both directions.
+"""Keeps the files of a teammate's projects in the team after that teammate has gone.
 
-A member's catalog expires, so whoever has its irreplaceable files *passes them on*: it announces them in a set whose
-ID names that member. The name lets the member take them back, so that holders do not keep each other's copies alive
-after its projects have moved on.
+A member lists the files that it needs in a catalog, which expires during a long absence. Nobody would then make new
+copies, even of private or vanished files that cannot be downloaded again. So each node adds the catalogs to its
+record of last needs, which does not expire, and *passes on* the irreplaceable files that it has: it announces them in
+its own catalog.
+
+The ID of such a set names the absent member. If that member returns, its own catalog takes over again. Otherwise the
+holders would keep each other's copies alive after its projects have moved to other versions.
 """
 
 from __future__ import annotations

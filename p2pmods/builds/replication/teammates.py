@@ -1,4 +1,9 @@
-"""Finds out whether another attempt at a missing file is worthwhile, without searching the whole team."""
+"""Finds out whether another attempt at a missing file is worthwhile, without searching the whole team.
+
+A file may be missing only because the teammate that has it is offline. Repeating the search would send requests to
+every member, and usually fail again. So the node watches for the two events that can change the result: a teammate
+comes online, or a catalog starts to list the version.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,11 @@
 """Finds out when the upstream stops serving a public zip that a project needs or last needed.
 
-Each such zip is probed about once in two weeks. A download or a probe for a build counts too, and a copy waits for
-two weeks unless a teammate claims that it has vanished. The schedule follows the wall clock, because laptops sleep.
+Eviction assumes that a public zip can be downloaded again. But a proxy may drop a version, and a node that has it
+cached would not notice until it had deleted its copy.
+
+So the node probes the upstream for each needed zip about once in two weeks. A download or a probe for a build counts
+too. A copy from a peer is first probed after two weeks, unless a teammate claims that it has vanished. The schedule
+follows the wall clock, because laptops sleep.
 
 One 404 proves nothing, so it only makes a zip *missing*. The zip has *vanished* if it is still missing a little later
 while the proxy passes a control request. A mirror caches its own failures, so the next two probes come early.

@@ -1,7 +1,8 @@
 """Connects the builds that the watcher finds to the shared build cache.
 
-Every build is recorded in the history, which decides what the node may sign. That needs precise times, so the scans
-are frequent while a build runs.
+The node may sign a compiled package only if it knows which command compiled it, and it infers that from the times at
+which commands ran. So every build is recorded in `p2pmods.builds.buildcache.command_history`. The times must be
+precise, so the watcher scans the processes frequently while a build runs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Counts the `go` commands that succeeded with an old answer, or with a copy of a file whose source was failing.
+"""Counts the `go` commands that the node has carried through an outage.
+
+A user does not notice an outage that the node hides, so the node reports how often that has happened. A command
+counts if it succeeded with an old answer, or with a copy of a file whose source was failing.
 
 Where the system does not report a command's exit status, it has succeeded unless one of its requests has failed.
 

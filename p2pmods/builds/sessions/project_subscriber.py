@@ -1,6 +1,8 @@
 """Records the projects of the commands that the watcher finds, and their downloads from Git.
 
-Only a command that uses this node as its proxy counts, because any other may keep its paths from the node's upstream.
+A build with a warm cache sends the node no request, but its project must still be prepared for an outage. So the node
+also learns of projects from running processes. Only a command that uses this node as its proxy counts, because any
+other may have module paths that must not reach the node's upstream.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
-"""Finds out where a project or a command belongs, which decides who may learn of its needs.
+"""Finds the repository that a project or a command belongs to.
 
-The result is saved with the needs, because a worktree is often deleted long before they expire.
+A list of dependencies reveals what someone works on, so the user can keep a repository from the team. The node must
+therefore know where each needed file was used. That *location* is saved with the needs, because a worktree is often
+deleted long before they expire.
 
 A repository is named by the real path of its main working tree, or of its Git directory if it has no such tree. So
 all its worktrees have one name, and a directory keeps its name after `git init`. No `git` command runs here.

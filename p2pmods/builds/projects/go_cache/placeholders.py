@@ -1,8 +1,9 @@
 """Removes placeholders, the `.info` files without a real time, from Go's module caches and from the store.
 
-The node serves one if no source has the real file, so that a command can finish during an outage. But `go` saves it
-and never asks again, so `go get -u` could never tell whether that release is newer than a commit. Earlier releases
-also wrote placeholders themselves, and stored those of peers.
+Some commands fail without a version's `.info` file, which has its commit time. If no source has that file during an
+outage, the node serves a *placeholder* so that the command can finish. But `go` saves it and never asks again, so
+`go get -u` could never tell whether that release is newer than a commit. Earlier releases of p2pmods also wrote
+placeholders themselves, and stored those of peers.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Chooses the projects to forget when there are too many, so that one repository never displaces another."""
+"""Chooses the projects to forget when there are too many.
+
+One repository can have hundreds of modules and worktrees, and each is a project. If the node simply forgot the oldest
+projects, a script that visits them all would displace every other repository. So repositories are counted separately
+from their directories, and the largest ones lose directories first.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Knows which files this machine must not lose, and who else has them."""
+"""Knows which files this machine must not lose, and who else has them.
+
+Most files can be downloaded again, but this machine may have the last copy of a private version, or of one that has
+vanished from the upstream. Before such a file is deleted, the node must know whether a project needs it and whether a
+teammate has it. The record in `last_needs.py` answers the first question, and the teammates' announcements answer the
+second.
+"""
 
 from __future__ import annotations
 

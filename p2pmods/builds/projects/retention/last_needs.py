@@ -1,7 +1,11 @@
 """The record of what each project needed when it was last seen, which is saved in DATA/last-needs.json.
 
-Projects are forgotten and teammates leave, but this record has no clock. A file leaves it only when the same project
-is seen again without that file. Once a project is out of sight, its entry shrinks to the files that this machine has.
+The node forgets old projects, and the announcements of absent teammates expire. If their files lost protection at
+that point, eviction could delete the last copy of a module that an old project still needs.
+
+So nothing in this record expires. A file leaves it only when the same project is seen again without that file. Once a
+project is *out of sight*, which means that neither this machine nor a teammate lists it, its entry shrinks to the
+files that this machine has.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
-"""Decides which module paths background work withholds, because they may be private although no pattern says so.
+"""Decides which module paths may be private although no pattern says so.
 
-A build with a warm cache or with `vendor/` works without GOPRIVATE, so the node may never see a project's real
-patterns. Withholding every path would leave the project unprotected in an outage. So a path is withheld only for a
-`Reason`, and only while `PublicPaths` has no evidence that it is public.
+A background download sends the module's path to others, which must never happen to a private path. But a build with a
+warm cache or with `vendor/` works without GOPRIVATE, so the node may never see a project's real patterns.
+
+Background work therefore *withholds* a doubtful path: it does not request it. Withholding every path would leave the
+project unprotected in an outage. So a path is withheld only for a `Reason`, such as having the same owner as the
+project, and only while `PublicPaths` has no evidence that it is public.
 
 A download, `p2pmods get` or `p2pmods projects add` *confirms* a repository's settings, which ends most reasons. Even
 a download may lack the patterns, though, if another shell has already fetched the private modules. An owner's paths
