@@ -64,7 +64,7 @@ def _rows(workspace: Workspace, count: int) -> list[Row]:
             longest_pause(pauses)
             before = _cpu_seconds(node)
             extra_note = work()
-            _wait_idle(node)
+            _wait_low_cpu(node)
             note = f"{_cpu_seconds(node) - before:.2f} s of node CPU{extra_note or ''}"
             return Row(
                 f"{count:,} cached: {what}", "ms", (longest_pause(pauses),), (), Target("≤", MAX_STALL), (note,)
@@ -117,7 +117,7 @@ def _cpu_seconds(node: BenchNode) -> float:
     return usage.cpu
 
 
-def _wait_idle(node: BenchNode) -> None:
+def _wait_low_cpu(node: BenchNode) -> None:
     """Wait until the node has finished its work."""
     before = -1.0
     while (now := _cpu_seconds(node)) - before > IDLE_CPU:

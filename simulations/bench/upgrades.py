@@ -211,7 +211,7 @@ class _Machine:
             if mode == FETCHED:
                 node = stack.enter_context(self.node(remote, mode))
                 node.command("projects", "add", str(work))
-                _wait_idle(node)
+                _wait_low_cpu(node)
                 goproxy = node.url
             commit_release(origin, mirror.graph.directory)
             git(work, "fetch")
@@ -249,11 +249,11 @@ def _machine_with_old_release(workspace: Workspace, upgrade: Upgrade) -> Iterato
                 node.require_proven(remote.plan.proof_deadline)
             # A node indexes the new files in Go's module cache once. That must not be repeated in every round.
             with machine.node(remote, DELTAS) as node:
-                _wait_idle(node)
+                _wait_low_cpu(node)
         yield machine
 
 
-def _wait_idle(node: BenchNode) -> None:
+def _wait_low_cpu(node: BenchNode) -> None:
     """Wait until the node uses almost no CPU time, or has exited."""
     before = -math.inf
     while (usage := node.usage()) and usage.cpu - before > _IDLE_CPU:

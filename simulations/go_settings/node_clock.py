@@ -22,13 +22,13 @@ async def advance(pids: list[int], seconds: int) -> None:
     if not pids:
         return
     for _ in range(seconds):
-        await _wait_idle(pids)
+        await _wait_nodes_blocked(pids)
         for pid in pids:
             os.kill(pid, signal.SIGUSR1)
-    await _wait_idle(pids)
+    await _wait_nodes_blocked(pids)
 
 
-async def _wait_idle(pids: list[int]) -> None:
+async def _wait_nodes_blocked(pids: list[int]) -> None:
     while True:
         before = list(map(_idle_state, pids))
         await trio.testing.wait_all_tasks_blocked(_POLL_INTERVAL if all(before) else 10 * _POLL_INTERVAL)

@@ -60,10 +60,10 @@ class Clocks:
         """Let the nodes work for this long."""
         for _ in range(round(seconds / tick)):
             self._skip(awake=tick)
-        self._wait_idle()
+        self._wait_nodes_blocked()
 
     def _skip(self, *, awake: float, asleep: int = 0) -> None:
-        self._wait_idle()
+        self._wait_nodes_blocked()
         for offsets in self._offsets.values():
             offsets[DATE] += awake + asleep
             offsets[SINCE_BOOT] += awake + asleep
@@ -72,7 +72,7 @@ class Clocks:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGURG)  # Other programs ignore it.
 
-    def _wait_idle(self) -> None:
+    def _wait_nodes_blocked(self) -> None:
         try:
             wait_until(self._stays_idle, _IDLE_TIMEOUT, 5 * _IDLE_POLL_INTERVAL)
         except BenchFailed as error:
