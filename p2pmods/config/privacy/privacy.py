@@ -384,6 +384,11 @@ class Privacy:
         """Return the current upstream. To request a module path, use `route`."""
         return self._current().upstream.steps
 
+    def has_default_upstream(self) -> bool:
+        """Return whether the upstream has no proxy but Go's default one, which serves no private module."""
+        proxies = [step for step in self.upstream() if step.url is not None]
+        return bool(proxies) and all(map(self._upstream.is_default, proxies))
+
     def may_ask_sumdb(self, path: str) -> bool:
         """Return whether `path` may be sent to the checksum database. `go` looks up a toolchain in any case."""
         if any(lists.no_sumdb.matches(path) for lists in _decision_for(path).project_lists):

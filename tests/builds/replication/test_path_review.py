@@ -12,6 +12,7 @@ from p2pmods.builds.projects.limits import SessionLimits
 from p2pmods.builds.sessions.go_sessions import GoSessions
 from p2pmods.cli.client.stopped_node import StoppedNode
 from p2pmods.cli.report.projects import project_lines
+from p2pmods.config.settings.go_upstream import UpstreamChooser
 from p2pmods.go.gomod.module import ModuleVersion
 from tests.builds.projects.samples import add_project, project_files, wait_summary, write_files
 from tests.builds.replication.replicas import GADGET, has, start, wait_kept
@@ -159,13 +160,21 @@ async def test_get_confirms_despite_a_clone_but_withholds_its_owner(world, clust
 
 
 @pytest.mark.go
-async def test_pattern_for_another_owners_dependency_releases_nothing(world, cluster, reviewed):
+@pytest.mark.parametrize(
+    ("is_default", "patterns", "public"),
+    [(True, SECRET.path, {OWNED}), (False, SECRET.path, set()), (True, "", set())],
+)
+async def test_another_owners_pattern_releases_a_cached_module_only_with_the_default_proxy(
+    world, cluster, reviewed, monkeypatch, is_default, patterns, public
+):
+    monkeypatch.setattr(UpstreamChooser, "is_default", lambda _self, _step: is_default)
     node, cache = await start_warm(world, cluster, {})
     fill_module_cache(world, cache, OWNED)
-    shop = project(world, [SECRET, OWNED, WELL_KNOWN])
-    await go(node, shop, "list -deps .", GOPRIVATE=SECRET.path)
+    shop = project(world, [OWNED, WELL_KNOWN])
+    await go(node, shop, "list -deps .", GOPRIVATE=patterns)
     await wait_until(lambda: reviewed)
-    assert await heard(world, node, OWNED) == set()
+    await wait_until(lambda: all(world.request_count(module.path) for module in public))
+    assert await heard(world, node, OWNED) == public
 
 
 async def test_upgrade_releases_the_paths_that_only_a_missing_license_withheld(world, cluster):

@@ -148,15 +148,25 @@ class PathReview:
         if self._privacy.has_earlier_proxy(private):  # That proxy may have served them.
             self._privacy.remember_unchecked(unexplained)
         else:
-            # If the command takes some of an owner's modules from Git, it leaves the others to proxies on purpose.
-            from_git = [pattern for lists in private for pattern in split_patterns(lists.narrowed().no_proxy)]
-            unexplained -= _with_owners_of(from_git, unexplained)
+            unexplained -= self._left_to_proxies(unexplained, private, copies)
             withheld = _with_owners_of(unexplained, owned)
             self._privacy.withhold(self._unknown(withheld))
             paths -= withheld
         self._privacy.assume_public(paths)
         if known is not None:
             self._confirm(known, private, private)
+
+    def _left_to_proxies(self, paths: set[str], private: Sequence[PrivateLists], copies: CachedCopies) -> set[str]:
+        """Return those uncloned `paths` that a command's patterns evidently omit because they are public.
+
+        That is so if the command takes other modules of their owner from Git. It is also so for any cached module if
+        the command takes its private modules from Git, and all others from Go's public proxy.
+        """
+        from_git = [pattern for lists in private for pattern in split_patterns(lists.narrowed().no_proxy)]
+        public = _with_owners_of(from_git, paths)
+        if from_git and self._privacy.has_default_upstream():
+            public.update(filter(copies.has, paths))
+        return public
 
     def _command_reasons(
         self, files: GoFiles, paths: set[str], named: set[str], copies: CachedCopies
