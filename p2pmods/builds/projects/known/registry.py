@@ -106,6 +106,14 @@ class Projects:
             self._version += 1
         return self._version
 
+    def settled_version(self) -> int:
+        """Return a `version` that counts every change that the caller has seen. Blocks.
+
+        Another thread's change appears in the list a moment before `version` grows.
+        """
+        with self._lock:
+            return self.version
+
     @property
     def _projects(self) -> dict[str, KnownProject]:
         return self._load()

@@ -68,8 +68,9 @@ class PathReview:
 
     def update(self, others: Iterable[str] = ()) -> None:
         """Review the projects, and `others` that belong to no project. Call this before any work on their paths."""
+        version = self._projects.settled_version()
         with self._lock:
-            state = self._projects.version, self._privacy.state
+            state = version, self._privacy.state
             if state != self._reviewed:
                 self._review_projects()
                 self._reviewed = state
