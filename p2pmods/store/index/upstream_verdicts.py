@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -29,6 +30,7 @@ class Verdicts:
         self._clock = clock
         self._limits = limits
         self._unsaved: dict[ModuleVersion, tuple[str, float]] = {}
+        self._unsaved_lock = threading.Lock()  # for changes; never held during disk I/O
         self._has_table = False
 
     def is_fresh(self, module: ModuleVersion, upstream: str) -> bool:
@@ -51,28 +53,32 @@ class Verdicts:
 
     def record(self, module: ModuleVersion, upstream: str) -> None:
         """Record that `upstream` allows the zip. The verdict is dropped if too many are waiting to be written."""
-        if len(self._unsaved) < self._limits.max_unsaved_verdicts:
-            self._unsaved[module] = upstream, self._clock()
+        with self._unsaved_lock:
+            if len(self._unsaved) < self._limits.max_unsaved_verdicts:
+                self._unsaved[module] = upstream, self._clock()
 
     def expire(self, module: ModuleVersion) -> None:
         """Invalidate the verdict for `module`, so that the upstream is probed again."""
-        self._unsaved[module] = "", 0.0
+        with self._unsaved_lock:
+            self._unsaved[module] = "", 0.0
 
     def flush(self) -> None:
         """Write the new verdicts and delete the expired ones. Blocks briefly. Raises StoreError."""
-        if not (unsaved := self._unsaved.copy()):
+        if not self._unsaved:
             return
 
-        def write(connection: sqlite3.Connection) -> None:
+        def write(connection: sqlite3.Connection) -> dict[ModuleVersion, tuple[str, float]]:
+            unsaved = self._unsaved.copy()  # A copy from before the transaction could overwrite a newer flush.
             connection.execute(CREATE_VERDICTS_TABLE)
             rows = [(module.path, module.version, *verdict) for module, verdict in unsaved.items()]
             connection.executemany("INSERT OR REPLACE INTO verdicts VALUES (?, ?, ?, ?)", rows)
             connection.execute("DELETE FROM verdicts WHERE at < ?", (self._clock() - self._limits.verdict_ttl,))
+            return unsaved
 
-        self._database.write(write)
-        for module, verdict in unsaved.items():
-            if self._unsaved.get(module) is verdict:
-                self._unsaved.pop(module, None)
+        for module, verdict in self._database.write(write).items():
+            with self._unsaved_lock:
+                if self._unsaved.get(module) is verdict:
+                    self._unsaved.pop(module, None)
 
     def _saved(self, module: ModuleVersion) -> tuple[str, float] | None:
         with suppress(StoreError):
