@@ -19,8 +19,8 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.base.concurrency.locked_bounded_dict import LockedBoundedDict
 from p2pmods.base.errors import MalformedData, StoreError, ZipRefused, detached
-from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.base.util.listeners import Listeners
 from p2pmods.config.policy.marks import MarkState
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
@@ -65,10 +65,10 @@ class PinnedFiles:
         self._row_changes = 0
         self._orphans: set[str] = set()  # the names of files whose version is unknown
         self._unreadable: set[str] = set()
-        self._requested: BoundedDict[str, float] = BoundedDict(_MAX_CACHED_CHECKS)  # Unix times, by name
+        self._requested: LockedBoundedDict[str, float] = LockedBoundedDict(_MAX_CACHED_CHECKS)  # Unix times, by name
         # For each path: the key and fingerprint at the time of the check, and its result or error.
-        self._check_results: BoundedDict[Path, tuple[FileKey, str, CheckedFile | MalformedData | ZipRefused]]
-        self._check_results = BoundedDict(_MAX_CACHED_CHECKS)
+        self._check_results: LockedBoundedDict[Path, tuple[FileKey, str, CheckedFile | MalformedData | ZipRefused]]
+        self._check_results = LockedBoundedDict(_MAX_CACHED_CHECKS)
         self._check_locks = tuple(threading.Lock() for _ in range(_LOCK_STRIPES))
         if self._directory.is_new and self._directory.used_bytes:
             with suppress(StoreError):  # The index is read-only, so the next start tries again.
@@ -263,7 +263,7 @@ class PinnedFiles:
             else:
                 self._directory.revoke(path.name)
                 move_to(path)
-                self._requested.pop(path.name, None)
+                self._requested.discard(path.name)
                 self._unreadable.discard(path.name)
                 self._directory.look(path.name)
             file = self._file(key, path, h1, source)
@@ -425,7 +425,7 @@ class PinnedFiles:
 
     def _read_back(self, file: StoredFile) -> str | None:
         name = file.path.name
-        self._check_results.pop(file.path, None)
+        self._check_results.discard(file.path)
         try:
             size = self._size_if_intact(file)
             if size is None:

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from p2pmods.base.concurrency.locked_bounded_dict import LockedBoundedDict
 from p2pmods.base.errors import HashMismatch, MalformedData, StoreChanged, StoreError, ZipRefused
-from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.base.util.listeners import Listeners
 from p2pmods.config.policy.marks import Mark, MarkState
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
@@ -120,8 +120,8 @@ class Store:
         self.linked = LinkedZips(core, self.pinned)
         self.linker = ZipLinker(core, self.pinned, self.linked, self.vanished)
         self.counts = StoreCounts(core, self.pinned, self.linked, self.savings, self.alarms)
-        self._logged_refusals: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_MAX_LOGGED_EVENTS)
-        self._logged_uploads: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_MAX_LOGGED_EVENTS)
+        self._logged_refusals: LockedBoundedDict[tuple[FileKey, str], None] = LockedBoundedDict(_MAX_LOGGED_EVENTS)
+        self._logged_uploads: LockedBoundedDict[tuple[FileKey, str], None] = LockedBoundedDict(_MAX_LOGGED_EVENTS)
 
     @classmethod
     def open(

@@ -9,5 +9,6 @@ Start with `supervision.py`, whose error boundaries and task groups keep one fai
 - `lag_timeout.py` provides timeouts that tolerate event loop lag, `backoff.py` computes retry delays, and
   `deadlines.py` converts deadlines into sleep durations.
 - `deferred_writes.py` postpones small disk writes.
+- `locked_bounded_dict.py` has a small cache that threads can share.
 - `subprocesses.py` runs programs with a timeout and an output limit.
 """
