@@ -19,6 +19,7 @@ from urllib.parse import urlsplit
 from simulations.bench.children import BenchFailed
 from simulations.bench.clones.commands import NEWCOMER
 from simulations.bench.clones.company import NEW_VERSION, OLD_VERSION, publish_libraries, write_teammates_project
+from simulations.bench.clones.history import checkout_line
 from simulations.bench.clones.laptops import DeveloperLaptop
 from simulations.bench.clones.results import RIVAL, Outcome, Traffic, charged_to, progress
 from simulations.bench.remote_upstream import certificate, issue_certificate, running_tool
@@ -99,6 +100,8 @@ class _Office:
     def build_and_fetch(self) -> None:
         self.run_daily_commands()
         for clone in self.scenario.clones:
+            # If none of its daily commands works online, the copy has no working tree yet.
+            self.developer.shell(checkout_line(clone.working), self.developer.copy_of(clone))
             self.developer.shell(_STAND_IN_BUILD, self.developer.copy_of(clone) / clone.modules(clone.working)[0])
         for clone in self.scenario.clones:
             self.developer.shell(clone.fetch_line(), self.developer.copy_of(clone))
