@@ -30,7 +30,7 @@ PRIVATE_OWNER: Final = f"{GITHUB}/example-company"
 PRIVATE_IMPORTER: Final = "usesprivate"  # The main module's package that imports the library.
 OLD_VERSION: Final = "v1.0.0"
 NEW_VERSION: Final = "v1.1.0"
-_LICENSE_FILE: Final = re.compile(r"(?i)(^|/)((un)?licen[cs]e|copying)[^/]*(?<!\.go)$")
+_LICENSE_FILE: Final = re.compile(r"(?i)(^|/)((un)?licen[cs]e|copying)(?![a-z])[^/]*(?<!\.go)$")
 _LICENSE_HEADING: Final = "^#+ [Ll]icen[cs]e"
 
 
