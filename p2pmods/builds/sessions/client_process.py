@@ -62,6 +62,11 @@ class GoProcesses:
             return None
         process = self._owner(endpoints, inode, chain(known_pids, _go_pids()))
         with suppress(*PROCESS_ERRORS):
+            # Until a child of `go` has started its program, such as Git, it has its parent's name and sockets.
+            if process is not None and process.pid not in known_pids and _is_named_go(parent := process.ppid()):
+                self._socket_owners.clear()
+                process = self._owner(endpoints, inode, [parent]) or process
+        with suppress(*PROCESS_ERRORS):
             if process is not None and _is_named_go(process.pid) and is_same_user_and_namespace(process):
                 return process
         return None
