@@ -15,12 +15,12 @@ import httpx
 import pytest
 import trio
 
+from p2pmods.base.errors import FailureVerdict
 from p2pmods.config.policy.marks import MarkState
 from p2pmods.config.settings.settings import SETTINGS
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node.control.importing import ImportOutcome
 from p2pmods.protocol.membership.table import MemberState
-from p2pmods.proxy.ingest.fetch_result import FailureVerdict
 from p2pmods.store.trust.evidence import SourceKind
 from p2pmods.testing.modzips import make_module_zip
 from simulations import upstream_faults

@@ -7,6 +7,7 @@ text, such as an upstream's response or a name in a zip, must go through `printa
 from __future__ import annotations
 
 import re
+from enum import StrEnum
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from p2pmods.base.problems import HINT, Problem
@@ -165,6 +166,14 @@ class HashMismatch(P2pmodsError):
         self.want = want
         self.got = got
         self.authority = authority
+
+
+class FailureVerdict(StrEnum):
+    """The three kinds of failure that the `go` command distinguishes by HTTP status."""
+
+    NOT_FOUND = "not found"
+    REFUSED = "refused"
+    UNAVAILABLE = "temporarily unavailable"
 
 
 class SourceError(P2pmodsError):

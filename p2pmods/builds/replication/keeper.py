@@ -30,7 +30,7 @@ from p2pmods.base.concurrency.backoff import Backoff
 from p2pmods.base.concurrency.request_context import FetchPurpose
 from p2pmods.base.concurrency.supervision import open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
-from p2pmods.base.errors import StoreError
+from p2pmods.base.errors import FailureVerdict, StoreError
 from p2pmods.builds.projects.gaps import Progress
 from p2pmods.builds.projects.known.known_project import UNREAD, distinct
 from p2pmods.builds.projects.retention.large_graphs import is_large
@@ -39,7 +39,7 @@ from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.go.gomod.semver import is_pseudo_version, sort_key
 from p2pmods.protocol.replication.needs import Need
 from p2pmods.proxy.fetch.request import FetchRequest
-from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
+from p2pmods.proxy.ingest.fetch_result import FetchFailed
 from p2pmods.store.deletion_rule import Demand
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.base.errors import printable
+from p2pmods.base.errors import FailureVerdict, printable
 from p2pmods.builds.projects.requirements.required_files import installed_go, toolchain_for
 from p2pmods.cli.go.package_loader import GoLoader, LoadResult
 from p2pmods.cli.modules.get_download import download_plan
@@ -24,7 +24,6 @@ from p2pmods.go.gocmd.toolchain_selection import LocalGo, toolchain_module, tool
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.go.gomod.version_list import sort_versions
-from p2pmods.proxy.ingest.fetch_result import FailureVerdict
 from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:

@@ -8,11 +8,10 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.base.errors import printable
+from p2pmods.base.errors import FailureVerdict, printable
 from p2pmods.base.problems import Problem
 from p2pmods.base.suggested_commands import quoted, suggest
 from p2pmods.cli.terminal.output import FailureLine, first_few, plural
-from p2pmods.proxy.ingest.fetch_result import FailureVerdict
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

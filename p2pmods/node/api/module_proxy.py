@@ -11,7 +11,15 @@ import trio
 
 from p2pmods.base.concurrency.backoff import FailureLog
 from p2pmods.base.concurrency.request_context import is_for_guest
-from p2pmods.base.errors import HashMismatch, Refused, StoreChanged, StoreError, Unavailable, ZipRefused
+from p2pmods.base.errors import (
+    FailureVerdict,
+    HashMismatch,
+    Refused,
+    StoreChanged,
+    StoreError,
+    Unavailable,
+    ZipRefused,
+)
 from p2pmods.base.httpd.message import prerender
 from p2pmods.go.gomod.info import placeholder_version
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
@@ -32,7 +40,7 @@ from p2pmods.proxy.fetch.cache_contents import final_file_nowait
 from p2pmods.proxy.fetch.probe_failure_filter import may_be_probe
 from p2pmods.proxy.fetch.query_keys import list_name, query_name
 from p2pmods.proxy.fetch.request import FetchRequest
-from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
+from p2pmods.proxy.ingest.fetch_result import FetchFailed, FetchResult
 from p2pmods.sources.upstream.prefix_search import is_redundant_probe
 from p2pmods.store.trust.evidence import Pin, SourceKind
 

@@ -6,6 +6,7 @@ import io
 import json
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from p2pmods.base.errors import FailureVerdict
 from p2pmods.base.httpd.message import FileBody, Request, Response, text
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.builds.sessions.go_sessions import obstacle_advice
@@ -13,7 +14,7 @@ from p2pmods.go.gomod.info import Info, format_info, placeholder_version
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.proxy.fetch.old_answers import AccessLost
 from p2pmods.proxy.fetch.probe_failure_filter import may_be_probe
-from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
+from p2pmods.proxy.ingest.fetch_result import FetchFailed, FetchResult
 from p2pmods.sources.upstream.errors import AccessDenied, UpstreamFailed, WrongMajorVersion
 from p2pmods.store.trust.evidence import SourceKind
 

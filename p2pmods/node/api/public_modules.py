@@ -33,6 +33,7 @@ from p2pmods.base.concurrency.request_context import (
 )
 from p2pmods.base.concurrency.singleflight import gather
 from p2pmods.base.errors import (
+    FailureVerdict,
     InvalidVersion,
     MalformedData,
     NotFound,
@@ -54,7 +55,7 @@ from p2pmods.proxy.fetch.cache_contents import LocalFiles, listed_kind
 from p2pmods.proxy.fetch.prefetch import SESSIONLESS_PLAN_TTL
 from p2pmods.proxy.fetch.prefetch_plan import MAX_PLANNED, PrefetchPlan
 from p2pmods.proxy.fetch.version_lists import VersionResponse
-from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
+from p2pmods.proxy.ingest.fetch_result import FetchFailed
 from p2pmods.sources.sumdb_client.upstream_source import NoSource
 from p2pmods.store.trust.evidence import SourceKind
 

@@ -13,6 +13,7 @@ import trio
 
 from p2pmods.base.concurrency.waiting_clients import timeout_unless_client_waits
 from p2pmods.base.errors import (
+    FailureVerdict,
     HashMismatch,
     NotFound,
     P2pmodsError,
@@ -29,7 +30,7 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.go.gomod.zipcheck import module_of_zip
 from p2pmods.proxy.fetch.request import FetchRequest
-from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
+from p2pmods.proxy.ingest.fetch_result import FetchFailed
 from p2pmods.proxy.ingest.private_module_verifier import mod_h1_from_zip, open_content, read_go_mod
 from p2pmods.store.trust.evidence import Source, SourceKind
 from p2pmods.store.trust.file_verification import CheckedFile, NeedsProof, admit, check_info, check_mod, check_zip

@@ -48,7 +48,16 @@ from p2pmods.base.concurrency.request_context import current_context, fail_fast
 from p2pmods.base.concurrency.singleflight import ModuleSingleflight
 from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.concurrency.waiting_clients import Waiters, current_waiters, has_waiting_client
-from p2pmods.base.errors import NotFound, P2pmodsError, Refused, SourceError, StoreChanged, StoreError, Unavailable
+from p2pmods.base.errors import (
+    FailureVerdict,
+    NotFound,
+    P2pmodsError,
+    Refused,
+    SourceError,
+    StoreChanged,
+    StoreError,
+    Unavailable,
+)
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.policy.marks import UPSTREAM_STATES, VersionRefused
@@ -59,7 +68,6 @@ from p2pmods.proxy.fetch.search import Search, SourceOutcome, Sources
 from p2pmods.proxy.fetch.withdrawals import refused_failure
 from p2pmods.proxy.ingest.fetch_result import (
     CachedOnlyMiss,
-    FailureVerdict,
     FetchFailed,
     FetchResult,
     failure_verdict,

@@ -24,9 +24,9 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import TYPE_CHECKING
 
-from p2pmods.base.errors import NotFound
+from p2pmods.base.errors import FailureVerdict, NotFound
 from p2pmods.proxy.fetch.query_keys import LATEST, LIST, query_of, request_name
-from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed, failure_verdict
+from p2pmods.proxy.ingest.fetch_result import FetchFailed, failure_verdict
 from p2pmods.sources.upstream.errors import (
     AccessDenied,
     BrokenSettings,

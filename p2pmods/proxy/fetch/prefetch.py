@@ -20,7 +20,7 @@ import trio
 from p2pmods.base.concurrency.request_context import FetchPurpose, working_for
 from p2pmods.base.concurrency.singleflight import SharedWork
 from p2pmods.base.concurrency.waiting_clients import Waiters, current_waiters, needed_while
-from p2pmods.base.errors import SourceError, StoreError
+from p2pmods.base.errors import FailureVerdict, SourceError, StoreError
 from p2pmods.config.privacy.privacy import current_decision
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.go.gomod.paths import is_toolchain
@@ -35,7 +35,7 @@ from p2pmods.proxy.fetch.prefetch_plan import (
     path_of,
 )
 from p2pmods.proxy.fetch.request import FetchRequest
-from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
+from p2pmods.proxy.ingest.fetch_result import FetchFailed
 from p2pmods.sources.upstream.errors import Unresponsive
 from p2pmods.store.trust.evidence import SourceKind
 

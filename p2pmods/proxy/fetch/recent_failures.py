@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.concurrency.backoff import FailureLog
 from p2pmods.base.concurrency.request_context import is_for_guest
+from p2pmods.base.errors import FailureVerdict
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.base.util.host_text import without_secrets
 from p2pmods.proxy.fetch.probe_failure_filter import enclosing_infos, find_probes, may_be_probe
 from p2pmods.proxy.fetch.query_keys import request_name
-from p2pmods.proxy.ingest.fetch_result import FailureVerdict
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection

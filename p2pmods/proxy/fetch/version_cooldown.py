@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.concurrency.singleflight import gather
-from p2pmods.base.errors import MalformedData, SourceError, StoreError, SumdbError
+from p2pmods.base.errors import FailureVerdict, MalformedData, SourceError, StoreError, SumdbError
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.go.gomod import semver
 from p2pmods.go.gomod.info import parse_info, parse_time
@@ -29,7 +29,7 @@ from p2pmods.go.gomod.module import FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.go.gomod.version_list import latest
 from p2pmods.go.gomod.version_query import INCOMPATIBLE, prefer_compatible, without_retracted
-from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
+from p2pmods.proxy.ingest.fetch_result import FetchFailed
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence

@@ -31,6 +31,7 @@ import trio
 from p2pmods.base.concurrency.request_context import fail_fast, is_for_guest
 from p2pmods.base.concurrency.singleflight import ModuleSingleflight, gather
 from p2pmods.base.errors import (
+    FailureVerdict,
     InvalidPath,
     InvalidVersion,
     MalformedData,
@@ -61,13 +62,7 @@ from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.fetch.upstream_history import UpstreamHistory, listed_versions
 from p2pmods.proxy.fetch.version_cooldown import AllTooYoung, Cooldown
 from p2pmods.proxy.fetch.withdrawals import refused_failure
-from p2pmods.proxy.ingest.fetch_result import (
-    CachedOnlyMiss,
-    FailureVerdict,
-    FetchFailed,
-    FetchResult,
-    failure_verdict,
-)
+from p2pmods.proxy.ingest.fetch_result import CachedOnlyMiss, FetchFailed, FetchResult, failure_verdict
 from p2pmods.sources.upstream.errors import AccessDenied, InvalidRevision, Unresponsive
 from p2pmods.sources.upstream.net.circuit_breaker import MAX_SILENCE_TIMEOUT, SILENCE_TIMEOUT
 from p2pmods.sources.upstream.prefix_search import (

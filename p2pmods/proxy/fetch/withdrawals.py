@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 import structlog
 import trio
 
-from p2pmods.base.errors import Refused, StoreError
+from p2pmods.base.errors import FailureVerdict, Refused, StoreError
 from p2pmods.base.util.listeners import Listeners
 from p2pmods.config.policy.marks import UPSTREAM_STATES, MarkState
 from p2pmods.go.gomod.module import FileKey, FileKind
-from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
+from p2pmods.proxy.ingest.fetch_result import FetchFailed
 from p2pmods.sources.upstream.errors import MalwareRefusal
 
 if TYPE_CHECKING:

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import dataclass
-from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.base.errors import NotFound, P2pmodsError, Refused, SourceError, Unavailable, printable
+from p2pmods.base.errors import FailureVerdict, NotFound, P2pmodsError, Refused, SourceError, Unavailable, printable
 from p2pmods.base.suggested_commands import suggest as command_hint
 from p2pmods.go.gomod.info import info_for_go, placeholder_version
 from p2pmods.sources.upstream.errors import NotOnAnyProxy
@@ -65,14 +64,6 @@ class CachedOnlyMiss(Unavailable):
 
     def __init__(self, source: str = "cache") -> None:
         super().__init__(source, "not cached, and the request is for cached files only")
-
-
-class FailureVerdict(StrEnum):
-    """The three kinds of failure that the `go` command distinguishes by HTTP status."""
-
-    NOT_FOUND = "not found"
-    REFUSED = "refused"
-    UNAVAILABLE = "temporarily unavailable"
 
 
 class FetchFailed(P2pmodsError):

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from p2pmods.base.errors import NotFound, Refused, SourceError, Unavailable
+from p2pmods.base.errors import FailureVerdict, NotFound, Refused, SourceError, Unavailable
 from p2pmods.builds.sessions.session_stats import SessionStats
 from p2pmods.node.api.module_proxy_responses import failure_response
-from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed, failure_verdict
+from p2pmods.proxy.ingest.fetch_result import FetchFailed, failure_verdict
 from p2pmods.sources.upstream.errors import NotOnAnyProxy, Unreachable
 from tests.privacy import FixedPrivacy
 

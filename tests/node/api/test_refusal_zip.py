@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 import trio
 
-from p2pmods.base.errors import Refused
+from p2pmods.base.errors import FailureVerdict, Refused
 from p2pmods.builds.sessions import go_sessions
 from p2pmods.config.settings.self_address import FALLBACK_MARK
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.node.api.module_proxy_responses import refusal_zip
 from p2pmods.proxy.fetch.limits import PolicyLimits
-from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
+from p2pmods.proxy.ingest.fetch_result import FetchFailed
 from p2pmods.testing.upstream_exchange import send
 from tests.go_commands import HIDDEN_GO, go, hidden_go, project
 from tests.polling import wait_until

@@ -6,10 +6,11 @@ from dataclasses import replace
 
 import pytest
 
+from p2pmods.base.errors import FailureVerdict
 from p2pmods.builds.sessions import session_stats
 from p2pmods.builds.sessions.session_stats import SessionStats
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
+from p2pmods.proxy.ingest.fetch_result import FetchFailed, FetchResult
 from p2pmods.store.trust.evidence import SourceKind
 from tests.privacy import FixedPrivacy
 

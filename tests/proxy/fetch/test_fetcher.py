@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.base.errors import Unavailable
+from p2pmods.base.errors import FailureVerdict, Unavailable
 from p2pmods.go.gomod.module import FileKey, FileKind
-from p2pmods.proxy.ingest.fetch_result import CachedOnlyMiss, FailureVerdict, FetchFailed
+from p2pmods.proxy.ingest.fetch_result import CachedOnlyMiss, FetchFailed
 from p2pmods.testing.upstream_exchange import UpstreamExchange, send
 from simulations import upstream_faults as faults
 from tests.proxy.limits import NO_HEDGING, QUICK_RETRIES

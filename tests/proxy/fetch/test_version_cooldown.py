@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, cast
 import pytest
 import trio
 
-from p2pmods.base.errors import NotFound
+from p2pmods.base.errors import FailureVerdict, NotFound
 from p2pmods.config.privacy.unchecked_paths import UncheckedPaths
 from p2pmods.go.gomod.info import Info, format_info
 from p2pmods.go.gomod.module import FileKind, ModuleVersion
 from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.proxy.fetch.version_cooldown import MAX_EARLIER_MINORS, Cooldown
-from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
+from p2pmods.proxy.ingest.fetch_result import FetchFailed
 from p2pmods.sources.sumdb_client.interface import NoSumdb
 from p2pmods.store.trust.evidence import Source, SourceKind
 from p2pmods.testing.upstream_exchange import Fault, UpstreamExchange, send

@@ -18,6 +18,7 @@ import structlog
 from p2pmods.base.concurrency.request_context import fail_fast
 from p2pmods.base.concurrency.singleflight import Singleflight
 from p2pmods.base.errors import (
+    FailureVerdict,
     MalformedData,
     NotFound,
     PeerError,
@@ -33,7 +34,7 @@ from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.go.gomod.info import shared_info
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.protocol.transfer.messages import MAX_METADATA
-from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult, failure_verdict
+from p2pmods.proxy.ingest.fetch_result import FetchFailed, FetchResult, failure_verdict
 from p2pmods.proxy.ingest.prover import expected_hash_for
 from p2pmods.sources.upstream.errors import UpstreamUnavailable
 from p2pmods.sources.upstream.sink import BytesSink

@@ -21,11 +21,11 @@ from structlog.testing import capture_logs
 
 from p2pmods.base.concurrency.singleflight import gather
 from p2pmods.base.concurrency.waiting_clients import client_waits
-from p2pmods.base.errors import InvalidPath, NotFound, Refused, Unavailable
+from p2pmods.base.errors import FailureVerdict, InvalidPath, NotFound, Refused, Unavailable
 from p2pmods.go.gomod.h1 import hash1, hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
-from p2pmods.proxy.ingest.fetch_result import FailureVerdict, FetchFailed
+from p2pmods.proxy.ingest.fetch_result import FetchFailed
 from p2pmods.sources.upstream.errors import NotOnAnyProxy, StepFailures, Unreachable, UpstreamNotFound
 from p2pmods.sources.upstream.limits import ResourceKind
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
