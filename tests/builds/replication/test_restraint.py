@@ -12,6 +12,7 @@ from p2pmods.base.concurrency.request_context import current_context, is_fail_fa
 from p2pmods.base.concurrency.waiting_clients import has_waiting_client
 from p2pmods.builds.replication import keeper
 from p2pmods.builds.replication.replicator import Replicator
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.protocol.directory.messages import PIECE_THRESHOLD
 from p2pmods.sources.upstream.errors import Unresponsive
 from tests.builds.projects.samples import add_project
@@ -52,7 +53,8 @@ async def test_team_is_searched_again_only_for_what_a_teammate_has(world, cluste
     attempted = record_ended(monkeypatch, ann.node.fetcher, "get")
     await add_project(world, ann, LIB, name=release(world, NEW_LIB, LIB))
     await add_project(world, ann, absent)
-    await wait_until(lambda: len(set(attempted)) == 6)
+    files = {FileKey(module, kind) for module in (LIB, NEW_LIB, absent) for kind in FileKind}
+    await wait_until(lambda: files <= {request.key for request in attempted})
     assert {key.module for key in searched} == {LIB, absent}
 
     searched.clear()
