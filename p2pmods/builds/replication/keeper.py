@@ -167,7 +167,7 @@ class Keeper:
         return {need: self._progress_of(need.key) or unplanned for need in needs}
 
     def _progress_of(self, key: FileKey) -> Progress | None:
-        if self._review.is_withheld(key.module.path):
+        if self._review.forbids_download(key.module.path):
             return Progress.WITHHELD
         if key not in self._missing:
             return None
@@ -363,7 +363,7 @@ class Keeper:
         held = self._fetcher.local_files.filter_held(list(withheld)) if withheld else set()
         self._review.review_routes(key.module.path for key in missing)
         return {
-            key: replace(item, is_withheld=self._review.is_withheld(key.module.path))
+            key: replace(item, is_withheld=self._review.forbids_download(key.module.path))
             for key, item in missing.items()
             if key in held or key not in withheld
         }
@@ -388,10 +388,11 @@ class Keeper:
             extra = {need: file for need, file in self._inventory.find(needs).items() if need not in kept}
             kept = kept | extra
             new = [need for need in needs if need not in kept and not self._inventory.is_refused(need.name)]
-            if only_linked := self._not_downloaded(demand, new):
-                held = self._fetcher.local_files.filter_held([need.key for need in only_linked])
+            only_linked = self._not_downloaded(demand, (*extra, *new))
+            if to_link := only_linked.intersection(new):
+                held = self._fetcher.local_files.filter_held([need.key for need in to_link])
                 new = [need for need in new if need not in only_linked or need.key in held]
-            infos = self._missing_infos(demand, {need: needs[need] for need in (*extra, *new)})
+            infos = self._missing_infos({need: needs[need] for need in (*extra, *new) if need not in only_linked})
             new = [*infos, *new]  # They come first, so that no limit or outage leaves a zip without its time.
             decisions = needs | infos
             if not new:
@@ -405,10 +406,9 @@ class Keeper:
         self._allowance = allowance
         return missing
 
-    def _missing_infos(self, demand: Demand, needs: dict[Need, PrivacyDecision]) -> dict[Need, PrivacyDecision]:
+    def _missing_infos(self, needs: dict[Need, PrivacyDecision]) -> dict[Need, PrivacyDecision]:
         """Return the missing `.info` files of the releases whose zips are among the extra `needs`. Blocks."""
-        only_linked = self._not_downloaded(demand, needs)
-        infos = {info: needs[need] for need in needs if need not in only_linked for info in _infos([need])}
+        infos = {info: needs[need] for need in needs for info in _infos([need])}
         found = self._inventory.find(infos)
         missing = (info for info in infos if info not in found and self._can_fetch_info(info.path))
         return {info: infos[info] for info in missing if not is_pseudo_version(info.key.module.version)}

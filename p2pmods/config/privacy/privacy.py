@@ -464,7 +464,7 @@ class Privacy:
         return (applies and not self._is_known_to_sumdb(path)) or self.is_withheld(path)
 
     def is_withheld(self, path: str) -> bool:
-        """Return whether `path` may be private although no pattern says so. A command's own request has no doubt."""
+        """Return whether `path` may be private although no pattern says so. A command's own request is exempt."""
         has_doubt = self.is_firmly_withheld(path) or (
             self.withheld.matches(path) and not self.is_assumed_public(path)
         )

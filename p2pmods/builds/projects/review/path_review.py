@@ -108,8 +108,8 @@ class PathReview:
     def is_verified(self, path: str) -> bool:
         return self._store.file_rows.has_proven_mod(path)
 
-    def is_withheld(self, path: str) -> bool:
-        """Return whether background work must not download `path`."""
+    def forbids_download(self, path: str) -> bool:
+        """Return whether background work must not download `path`, because it is withheld or has no known proxy."""
         return path in self._without_proxy or self._privacy.is_withheld(path)
 
     def reason(self, path: str) -> Reason:
