@@ -33,6 +33,6 @@ class StoreLimits:
 
     page_size: int = 200  # rows per batch in a worker thread; lookups wait for the batch to finish
     flush_interval: float = 5.0  # time between writes of counters and request times; a crash loses the unwritten ones
-    flush_batch_size: int = 256  # request times per flush, which blocks the trio thread for a few milliseconds
+    flush_batch_size: int = 256  # request times per transaction, for which other writers wait
     verify_batch_bytes: int = 64 << 20  # bytes that `p2pmods verify` reads between checks for cancellation
     max_verify_threads: int = 2  # threads that verify changed files; one per core of a small machine

@@ -26,7 +26,6 @@ class TrafficRecorder:
         self._verdicts = verdicts
         self._zip_checks = zip_checks
         self.requested: dict[FileKey, float] = {}  # request times that are not in the index yet
-        self._flushed_at = core.clock()
 
     def record_request(self, key: FileKey) -> None:
         if not is_for_guest():
@@ -35,44 +34,33 @@ class TrafficRecorder:
     def count_served(self, kind: SourceKind, size: int) -> None:
         """Count a response of `size` bytes as served from a source of this kind."""
         self._core.counters.add(kind.value, 1, size)
-        self._flush_if_due()
 
     def count_upload(self, size: int, files: int = 1) -> None:
         self._core.counters.add(UPLOAD_COUNTER, files, size)
-        self._flush_if_due()
 
     @property
     def has_unsaved_counts(self) -> bool:
-        """Whether a crash would lose traffic counts. Requests flush them only while more requests keep coming."""
+        """Whether a crash would lose traffic counts."""
         return self._core.counters.has_unsaved or self._core.unused_files.has_unsaved
 
     def flush(self) -> None:
         """Save the counters, verdicts and request times. Blocks. Raises StoreError."""
-        for _ in range(0, len(self.requested) + 1, self._core.limits.flush_batch_size):
-            self._flush_batch()
+        try:
+            self._core.unused_files.flush()
+            self._core.counters.flush()
+            self._verdicts.flush()
+            self._zip_checks.flush()
+            for _ in range(0, len(self.requested), self._core.limits.flush_batch_size):
+                self._flush_request_times()
+        except StoreError as error:
+            self._core.disk_error = self._core.disk_error or str(error)
+            raise
 
-    def _flush_batch(self) -> bool:
-        """Save the counters, the verdicts and one batch of request times. Return whether there may be more."""
-        self._core.unused_files.flush()
-        self._core.counters.flush()
-        self._verdicts.flush()
-        self._zip_checks.flush()
+    def _flush_request_times(self) -> None:
+        """Save one batch of request times."""
         requested = dict(itertools.islice(self.requested.copy().items(), self._core.limits.flush_batch_size))
-        if requested:
-            self._core.rows.touch(requested)
+        self._core.rows.touch(requested)
         # Remove them only now that the rows have the times; `Evictor` relies on it.
         for key, at in requested.items():
             if self.requested.get(key) == at:
                 self.requested.pop(key, None)
-        return len(requested) == self._core.limits.flush_batch_size
-
-    def _flush_if_due(self) -> None:
-        # Use the absolute value, because the clock may have been set back.
-        if abs(self._core.clock() - self._flushed_at) <= self._core.limits.flush_interval:
-            return
-        try:
-            if self._flush_batch():
-                return  # The next request flushes another batch.
-        except StoreError as error:
-            self._core.disk_error = str(error)
-        self._flushed_at = self._core.clock()

@@ -528,10 +528,10 @@ def test_contents_and_traffic_are_counted_across_restarts(store: Store, data: Pa
     reopened.close()
 
 
-def test_counters_reach_the_disk_within_seconds(store: Store, data: Path, clock: ManualClock) -> None:
+def test_flushed_counters_survive_a_kill(store: Store, data: Path, clock: ManualClock) -> None:
     store.traffic.count_served(SourceKind.PEER, 10)
-    clock.now += 6
     store.traffic.count_served(SourceKind.PEER, 10)
+    store.traffic.flush()
     store._core.database.close()  # Simulate kill -9: nothing more is written.
     store._lock.release()
     reopened = open_store(data, clock=clock)
@@ -540,17 +540,13 @@ def test_counters_reach_the_disk_within_seconds(store: Store, data: Path, clock:
 
 
 @pytest.mark.limits(store=StoreLimits(flush_batch_size=2))
-def test_request_times_are_flushed_in_bounded_batches(
-    store: Store, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_request_times_are_flushed_in_bounded_batches(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     put_all(store)
     written: list[int] = []
     monkeypatch.setattr(store._core.rows, "touch", lambda requested: written.append(len(requested)))
     for kind in ("info", "mod", "zip"):
         assert store.get_nowait(key(kind)) is not None
-    clock.now += 6
-    for _ in range(3):
-        store.traffic.count_served(SourceKind.STORE, 1)
+    store.traffic.flush()
     assert written == [2, 1]
 
 

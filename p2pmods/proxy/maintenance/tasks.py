@@ -67,7 +67,7 @@ class Maintenance:
                 nursery.start_soon(supervised, "the module cache scan", self._scan_module_cache, self._module_cache)
 
     async def _flush_counters(self) -> None:
-        """Save the traffic counters soon after the last request of a build, so that a crash does not lose them.
+        """Save the traffic counters soon after each request, so that a crash does not lose them.
 
         When the requests have stopped, check the module cache too, so that the node then has nothing left to do.
         """

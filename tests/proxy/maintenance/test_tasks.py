@@ -148,8 +148,8 @@ async def test_module_cache_is_indexed_soon_after_a_build(tmp_path: Path) -> Non
         await nursery.start(maintenance.run)
         await wait_until(lambda: maintenance.is_scanned)
         add_file(cache, key("zip"))
-        for _ in range(2):  # The first may be saved at once.
-            store.traffic.count_served(SourceKind.UPSTREAM, 1)
+        store.traffic.count_served(SourceKind.UPSTREAM, 1)
+        await wait_until(lambda: not store.traffic.has_unsaved_counts)
         await wait_until(lambda: store.indexed_copies(key("zip")))
         nursery.cancel_scope.cancel()
     store.close()
