@@ -50,7 +50,7 @@ _SELECT: Final = (
     "SELECT variant, module, package, action, output, size, cache, paths, words, at, place FROM packages WHERE "
 )
 _PUT: Final = "REPLACE INTO packages VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
-_DROP: Final = "DELETE FROM packages WHERE action = ? AND cache = ? AND variant = ?"
+_DROP: Final = "DELETE FROM packages WHERE action = ? AND cache = ? AND variant = ? AND at = ?"
 # `paths` has this header, then the go.sum line of each source. Earlier releases wrote no header. They did not check
 # how a package had been compiled, so their rows are not offered.
 _SOURCES_HEADER: Final = "#"
@@ -195,7 +195,8 @@ class BuildCacheIndex:
             if row.cache in with_orphans - busy:
                 row.cache.delete_orphan(row.compiled)
         done = [row for row in gone if row.cache not in busy or not row.cache.has_orphan(row.compiled)]
-        keys = [(row.compiled.action, _cache_key(row.cache), row.compiled.variant) for row in done]
+        # The time spares a row that a download has written again meanwhile.
+        keys = [(row.compiled.action, _cache_key(row.cache), row.compiled.variant, row.at) for row in done]
         self._execute(f"{_DROP} AND {_DOWNLOADED}", keys)
         return EvictionResult(evicted, busy)
 

@@ -149,7 +149,6 @@ class Follower:
         self._go_finder = DirectoryVisitor(limits.read_timeout)
         self._parser = TreeParser(self._reader.excused(projects.share))
         self._commit_cache = CommitCache()
-        self._finding_go = threading.Lock()
         self._polling = threading.Lock()
         self._reading_trees = threading.Lock()
         self._reading_repositories = trio.Lock()
@@ -281,8 +280,7 @@ class Follower:
             except (UserError, OSError) as error:
                 results.append(str(error))
 
-        with self._finding_go:
-            self._go_finder.visit_all(["go"], find)
+        self._go_finder.visit_all(["go"], find)
         return results[-1]
 
     def _read_tree(self, project: KnownProject, shared: _Pass) -> None:

@@ -103,12 +103,13 @@ class DirectoryVisitor:
 
     def __init__(self, timeout: float) -> None:
         self._timeout = timeout
+        self._turn = threading.Lock()  # A second caller would skip the directories that the first is visiting.
         self._changed = threading.Condition()
         self._visits: dict[str, _Visit] = {}
 
     def visit_all(self, directories: Iterable[str], visit: Callable[[str], None]) -> set[str]:
         """Call `visit` for each directory, and return those that are stuck. Blocks, but not indefinitely."""
-        with self._changed:
+        with self._turn, self._changed:
             waiting = deque(directory for directory in directories if directory not in self._visits)
             threads = 1
             needs_threads = True

@@ -105,7 +105,8 @@ class CacheFiller:
     def _count_private_changes(self, keys: Iterable[FileKey]) -> None:
         """A round looks at every project, so the download of a public file must not cause one."""
         paths = (key.module.path for key in keys)
-        self._private_changes += any(patterns.matches(path) for path in paths for patterns in self._patterns)
+        if any(patterns.matches(path) for path in paths for patterns in self._patterns):
+            self._private_changes += 1
 
     async def run(self) -> None:
         """Do a round whenever something has changed, until canceled."""

@@ -94,7 +94,8 @@ class Replicator:
 
     def _on_rows_changed(self, keys: Iterable[FileKey]) -> None:
         """Notice a version that may have been published here. The store calls this from any thread."""
-        self._private_changes += any(self._planner.privacy.shared.matches(key.module.path) for key in keys)
+        if any(self._planner.privacy.shared.matches(key.module.path) for key in keys):
+            self._private_changes += 1
 
     async def announce(self) -> None:
         """Make a new plan, and announce it, whenever one of its inputs has changed. Runs until canceled."""

@@ -37,6 +37,7 @@ When in doubt, everything is private: if the saved lists are unreadable or too n
 
 from __future__ import annotations
 
+import threading
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
@@ -206,6 +207,7 @@ class Privacy:
         self._former_reading = self._reading  # the last one that had another upstream
         # The remembered lists and the node's own, ordered by when they were last in use.
         self._history = (*self._remembered, self._reading.lists[0])
+        self._history_lock = threading.Lock()  # for changes; never held during disk I/O
         self._requested: set[str] = set()  # the paths that the remembered lists no longer hide; see `record_request`
         self._public: set[str] = set()  # the paths that a pattern such as `*` does not hide; see `_is_exempt`
         self._not_exempt: set[str] = set()  # the paths that have been hidden because they were not in `_public`
@@ -650,8 +652,9 @@ class Privacy:
         return False
 
     def _move_to_end(self, latest: Sequence[PrivateLists]) -> None:
-        earlier = (lists for lists in self._history if lists not in latest)
-        self._history = (*earlier, *latest)[-MAX_REMEMBERED_LISTS:]
+        with self._history_lock:
+            earlier = (lists for lists in self._history if lists not in latest)
+            self._history = (*earlier, *latest)[-MAX_REMEMBERED_LISTS:]
 
     def _client_lists_for(self, path: str) -> Iterable[PrivateLists]:
         """Return the commands' lists that restrict what the node does with `path` on its own initiative."""

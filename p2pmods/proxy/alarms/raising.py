@@ -92,7 +92,7 @@ class Alarms:
     def __init__(self, store: Store, unproven_deliveries: UnprovenDeliveries) -> None:
         self._store = store
         self._unproven_deliveries = unproven_deliveries
-        self._withdrawal_lock = threading.Lock()
+        self._update_lock = threading.Lock()  # for reading an alarm and replacing it
 
     def checksum_mismatch(self, mismatch: ChecksumMismatch, blob: bytes | Path | None) -> None:
         """Raise an alarm for a file that does not match the checksum database.
@@ -164,20 +164,21 @@ class Alarms:
         """
         module, contents, evidence = key.module, dict(hashes), None
         alarm_id = f"signed:{module}"
-        try:
-            existing = next((alarm for alarm in self._store.alarms.all() if alarm.id == alarm_id), None)
-            if existing is not None:
-                before = read_conflicting_hashes(self._store, existing.evidence)
-                if not before or contents.keys() <= before.keys() or len(before) >= MAX_CONFLICTING_HASHES:
-                    return False
-                contents = before | contents
-            facts = {"signed": [{"h1": h1, "by": nodes} for h1, nodes in contents.items()]}
-            evidence = self._store.alarms.save_conflict(key, facts, dict(notes))
-        except StoreError as error:
-            log.warning("failed to save the evidence of an alarm", module=str(module), error=str(error))
-        log.error("conflicting contents for a private module version", module=str(module), contents=len(contents))
-        details = " and ".join(f"{h1} from {', '.join(nodes)}" for h1, nodes in contents.items())
-        self._raise(alarm_id, f"conflicting contents for {module}: {details}", evidence)
+        with self._update_lock:
+            try:
+                existing = next((alarm for alarm in self._store.alarms.all() if alarm.id == alarm_id), None)
+                if existing is not None:
+                    before = read_conflicting_hashes(self._store, existing.evidence)
+                    if not before or contents.keys() <= before.keys() or len(before) >= MAX_CONFLICTING_HASHES:
+                        return False
+                    contents = before | contents
+                facts = {"signed": [{"h1": h1, "by": nodes} for h1, nodes in contents.items()]}
+                evidence = self._store.alarms.save_conflict(key, facts, dict(notes))
+            except StoreError as error:
+                log.warning("failed to save the evidence of an alarm", module=str(module), error=str(error))
+            log.error("conflicting contents for a private module version", module=str(module), contents=len(contents))
+            details = " and ".join(f"{h1} from {', '.join(nodes)}" for h1, nodes in contents.items())
+            self._raise(alarm_id, f"conflicting contents for {module}: {details}", evidence)
         return True
 
     def attestation_conflict(self, conflict: AttestationConflict, files: Mapping[bytes, bytes]) -> None:
@@ -217,7 +218,7 @@ class Alarms:
         projects = [place["directory"] for place in users]
         used_by = describe(users)
         facts: dict[str, Any] = {"module": module, "reason": mark.reason, "projects": projects}
-        with self._withdrawal_lock:
+        with self._update_lock:
             try:
                 existing = next((alarm for alarm in self._store.alarms.all() if alarm.id == alarm_id), None)
                 before = None if existing is None else read_withdrawal(self._store, existing.evidence)

@@ -29,6 +29,7 @@ import zipfile
 from functools import partial
 from itertools import combinations
 from typing import TYPE_CHECKING, Final
+from weakref import WeakValueDictionary
 
 import structlog
 import trio
@@ -98,6 +99,7 @@ class ManifestVerifier:
         # The manifests behind each expected hash, until its file has arrived.
         self._replies: BoundedDict[FileKey, tuple[SignedManifest, ...]] = BoundedDict(_MAX_CACHED_REPLIES)
         self._singleflight: Singleflight[tuple[SignedManifest, ...]] = Singleflight(nursery, ())
+        self._locks: WeakValueDictionary[ModuleVersion, trio.Lock] = WeakValueDictionary()
 
     async def expected_hash(
         self, mesh: Mesh, key: FileKey, *, is_requested: bool = True, with_copies: bool = False
@@ -136,14 +138,17 @@ class ManifestVerifier:
 
         The manifest then applies to the version's other files too.
         """
-        first = self._first_trusted(key.module)
-        known = [*([] if first is None else [first]), *self._replies.get(key, ())]
-        matching = [
-            signed for signed in known if signed.manifest.h1(key.kind) == h1 and self._signers.accepts(signed)
-        ]
-        if not any(signed.manifest.contradicts(other.manifest) for signed, other in combinations(matching, 2)):
-            await self._store_best(key.module, matching)
-            self._replies.pop(key, None)
+        async with self._lock(key.module):
+            first = self._first_trusted(key.module)
+            known = [*([] if first is None else [first]), *self._replies.get(key, ())]
+            matching = [
+                signed for signed in known if signed.manifest.h1(key.kind) == h1 and self._signers.accepts(signed)
+            ]
+            if first is not None:  # It may have been accepted during the download.
+                matching = [signed for signed in matching if await self._is_consistent(signed, first)]
+            if not any(signed.manifest.contradicts(other.manifest) for signed, other in combinations(matching, 2)):
+                await self._store_best(key.module, matching)
+                self._replies.pop(key, None)
 
     async def keep_for_copy(self, mesh: Mesh, key: FileKey, h1: str) -> None:
         """Keep the manifest that lists `h1` with a copy of the file, unless trusted teammates disagree about it.
@@ -151,8 +156,7 @@ class ManifestVerifier:
         A member's manifest that does not satisfy this node's `signers` is kept too, because it may satisfy those of
         the next holder.
         """
-        accepted = self._files.read(key.module)
-        if accepted is not None and accepted.manifest.h1(key.kind) is not None:  # It may list only the `.mod`.
+        if self._has_accepted(key):
             return
         kept = self._copies.read(key.module)
         if kept is not None and kept.manifest.h1(key.kind) == h1 and self._signers.accepts(kept):
@@ -171,11 +175,15 @@ class ManifestVerifier:
         kept = self._copies.read(key.module) if self._copies.has(key.module) else None
         if kept is None or kept.manifest.h1(key.kind) != h1 or not self._signers.accepts(kept):
             return
-        accepted = self._files.read(key.module)
-        if accepted is not None and accepted.manifest.h1(key.kind) is not None:
+        if self._has_accepted(key):  # A cache hit does not wait for the lock.
             return
-        if await self._is_consistent(kept, accepted):
-            await self._store(kept)
+        async with self._lock(key.module):
+            if not self._has_accepted(key) and await self._is_consistent(kept, self._files.read(key.module)):
+                await self._store(kept)
+
+    def _has_accepted(self, key: FileKey) -> bool:
+        accepted = self._files.read(key.module)
+        return accepted is not None and accepted.manifest.h1(key.kind) is not None  # It may list only the `.mod`.
 
     def local_hash(self, key: FileKey) -> tuple[str, str] | None:
         """Return the hash and the source of a file that is already on this machine, or None."""
@@ -230,19 +238,20 @@ class ManifestVerifier:
         If the stored manifest has the same text, the signatures are merged. A stored, trusted manifest that agrees
         with the new one and lists the zip is kept instead. Replacing a conflicting manifest raises an alarm.
         """
-        stored = self._files.read(signed.manifest.module)
-        if stored is not None:
-            await self.report_conflict(stored, signed)
-            if stored.manifest == signed.manifest:
-                signed = signed.merge_signatures(stored, self._signers)
-            elif (
-                self._signers.accepts(stored)
-                and stored.manifest.zip_h1
-                and not stored.manifest.contradicts(signed.manifest)
-            ):
-                return stored
-        if signed != stored:
-            await self._store(signed)
+        async with self._lock(signed.manifest.module):
+            stored = self._files.read(signed.manifest.module)
+            if stored is not None:
+                await self.report_conflict(stored, signed)
+                if stored.manifest == signed.manifest:
+                    signed = signed.merge_signatures(stored, self._signers)
+                elif (
+                    self._signers.accepts(stored)
+                    and stored.manifest.zip_h1
+                    and not stored.manifest.contradicts(signed.manifest)
+                ):
+                    return stored
+            if signed != stored:
+                await self._store(signed)
         return signed
 
     async def import_manifest(self, manifest: SignedManifest) -> bool:
@@ -257,10 +266,11 @@ class ManifestVerifier:
     async def accept_manifest(self, manifest: SignedManifest) -> bool:
         """Like `import_manifest`, for a caller that has checked who the signers are."""
         module = manifest.manifest.module
-        first = self._first_trusted(module)
-        if not self._signers.accepts(manifest) or not await self._is_consistent(manifest, first):
-            return False
-        await self._store_best(module, [*([] if first is None else [first]), manifest])
+        async with self._lock(module):
+            first = self._first_trusted(module)
+            if not self._signers.accepts(manifest) or not await self._is_consistent(manifest, first):
+                return False
+            await self._store_best(module, [*([] if first is None else [first]), manifest])
         return True
 
     def read(self, module: ModuleVersion) -> SignedManifest | None:
@@ -383,6 +393,10 @@ class ManifestVerifier:
             if await self.report_conflict(first, second):
                 await mesh.manifests.report_conflict(module, first.note, second.note)
                 return
+
+    def _lock(self, module: ModuleVersion) -> trio.Lock:
+        """Return the lock to hold from reading the accepted manifest of `module` until its successor is saved."""
+        return self._locks.setdefault(module, trio.Lock())
 
     async def _store_best(self, module: ModuleVersion, manifests: Sequence[SignedManifest]) -> None:
         if manifests and (best := self._best(manifests)) != self._files.read(module):

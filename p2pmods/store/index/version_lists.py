@@ -83,23 +83,31 @@ class UpstreamLists:
 
     def highest(self, path: str) -> str | None:
         """Return the version that the `go` command would pick as the latest of all ever seen, or None."""
-
-        def query(connection: sqlite3.Connection) -> str | None:
-            row = connection.execute("SELECT version, seal FROM highest WHERE path = ?", (path,)).fetchone()
-            if row is not None and row_checksum(path, row[0]) != row[1]:
-                raise CorruptIndex("corrupt row in table highest")
-            return None if row is None else str(row[0])
-
-        return self._database.query(query)
+        return self._database.query(lambda connection: _read_highest(connection, path))
 
     def record_versions(self, path: str, versions: Iterable[str]) -> bool:
         """Record `versions`, which must be valid. Return whether the highest version changed."""
-        known = self.highest(path)
-        highest = latest([*versions, *([known] if known else [])])
-        if highest is None or highest == known:
+        new = latest(versions)
+        if new is None:
             return False
-        values = (path, highest, row_checksum(path, highest))
-        self._database.write(
-            lambda connection: connection.execute("INSERT OR REPLACE INTO highest VALUES (?, ?, ?)", values)
-        )
-        return True
+
+        def is_higher(connection: sqlite3.Connection) -> bool:
+            known = _read_highest(connection, path)
+            return known is None or latest([new, known]) != known
+
+        def write(connection: sqlite3.Connection) -> bool:
+            if not is_higher(connection):  # Another thread has recorded a version meanwhile.
+                return False
+            connection.execute(
+                "INSERT OR REPLACE INTO highest VALUES (?, ?, ?)", (path, new, row_checksum(path, new))
+            )
+            return True
+
+        return self._database.query(is_higher) and self._database.write(write)
+
+
+def _read_highest(connection: sqlite3.Connection, path: str) -> str | None:
+    row = connection.execute("SELECT version, seal FROM highest WHERE path = ?", (path,)).fetchone()
+    if row is not None and row_checksum(path, row[0]) != row[1]:
+        raise CorruptIndex("corrupt row in table highest")
+    return None if row is None else str(row[0])

@@ -6,6 +6,7 @@ A verdict only says that a zip is not refused, and is deleted after a day. These
 from __future__ import annotations
 
 import math
+import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -51,6 +52,7 @@ class ZipChecks:
         self._core = core
         self._vanished = vanished
         self._unsaved: dict[ModuleVersion, ZipCheck] = {}
+        self._unsaved_lock = threading.Lock()  # for changes; never held during disk I/O
         self._pruned_at = -math.inf
 
     def get(self, module: ModuleVersion) -> ZipCheck | None:
@@ -83,26 +85,29 @@ class ZipChecks:
     def flush(self) -> None:
         """Write the new checks and the list of vanished zips. Blocks briefly. Raises StoreError."""
         self._vanished.save()
-        if not (unsaved := self._unsaved.copy()):
+        if not self._unsaved:
             return
         now = self._core.clock()
 
-        def write(connection: sqlite3.Connection) -> None:
+        def write(connection: sqlite3.Connection) -> dict[ModuleVersion, ZipCheck]:
+            unsaved = self._unsaved.copy()  # Inside the transaction, so that a slow flush cannot undo a later one.
             connection.execute(_CREATE_TABLE)
             rows = [(module.path, module.version, *check) for module, check in unsaved.items()]
             connection.executemany("INSERT OR REPLACE INTO zip_checks VALUES (?, ?, ?, ?, ?)", rows)
             if abs(now - self._pruned_at) >= PRUNE_INTERVAL:
                 connection.execute(_PRUNE, (now - ORPHAN_TTL,))
                 self._pruned_at = now
+            return unsaved
 
-        self._core.database.write(write)
-        for module, check in unsaved.items():
-            if self._unsaved.get(module) is check:
-                self._unsaved.pop(module, None)
+        for module, check in self._core.database.write(write).items():
+            with self._unsaved_lock:
+                if self._unsaved.get(module) is check:
+                    self._unsaved.pop(module, None)
 
     def _put(self, module: ModuleVersion, check: ZipCheck) -> None:
-        if module in self._unsaved or len(self._unsaved) < self._core.limits.max_unsaved_verdicts:
-            self._unsaved[module] = check
+        with self._unsaved_lock:
+            if module in self._unsaved or len(self._unsaved) < self._core.limits.max_unsaved_verdicts:
+                self._unsaved[module] = check
 
     def _read(self, where: str = "", values: tuple[str, ...] = ()) -> dict[str, ZipCheck]:
         database = self._core.database

@@ -14,6 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import structlog
+import trio
 
 from p2pmods.base.concurrency.request_context import fail_fast
 from p2pmods.base.concurrency.singleflight import Singleflight
@@ -86,13 +87,20 @@ class PeerMetadataCache:
         )
         self._singleflight: Singleflight[FetchResult] = Singleflight(nursery, FetchFailed)
         self._files: OrderedDict[FileKey, tuple[FetchResult, Source]] = OrderedDict()
+        self._verified: dict[FileKey, FetchResult] = {}  # those that `get` has returned
         self.bytes = 0
 
     def __len__(self) -> int:
         return len(self._files)
 
     def get(self, key: FileKey) -> FetchResult | None:
-        """Return the file if it is cached and verified. For an `.info` file, a record of its version suffices."""
+        """Return the file if it is cached and verified. For an `.info` file, a record of its version suffices.
+
+        The checksum client and the LRU order belong to the event loop, so a worker thread gets only a file that has
+        been verified before.
+        """
+        if not trio.lowlevel.in_trio_run():
+            return self._verified.get(key)
         found = self._files.get(key)
         proof = None if found is None else self._peer_sumdb.cached_proof(key.module)
         if found is None or proof is None:
@@ -101,6 +109,7 @@ class PeerMetadataCache:
         if key.kind is not FileKind.INFO and (expected is None or expected.h1 != found[0].h1):
             return None
         self._files.move_to_end(key)
+        self._verified[key] = found[0]
         return found[0]
 
     def find(self, key: FileKey) -> tuple[bytes, Source] | None:
@@ -217,6 +226,7 @@ class PeerMetadataCache:
         return result
 
     def _drop(self, key: FileKey) -> None:
+        self._verified.pop(key, None)
         found = self._files.pop(key, None)
         if found is not None:
             self.bytes -= found[0].size + ENTRY_OVERHEAD
