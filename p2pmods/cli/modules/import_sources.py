@@ -26,7 +26,7 @@ from p2pmods.base.errors import (
     describe_error,
     printable,
 )
-from p2pmods.cli.modules.proxy_tree import ProxyTree
+from p2pmods.cli.modules.proxy_tree import MOVED_TAGS_PREFIX, ProxyTree
 from p2pmods.config.values.bucket_url import parse_bucket_url
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, unescape_path, unescape_version
 from p2pmods.sources.upstream.file_url import fetch_from_directory, file_path
@@ -172,6 +172,13 @@ class BucketSource:
 
 
 ImportSource = DirectorySource | BucketSource
+
+
+def moved_tag_sources(source: ImportSource) -> list[DirectorySource]:
+    """Return the directories in which an export has put further contents of its versions."""
+    paths = [] if source.root is None else sorted(source.root.glob(f"{MOVED_TAGS_PREFIX}*"))
+    numbered = (path for path in paths if path.name.removeprefix(MOVED_TAGS_PREFIX).isdigit())
+    return [DirectorySource(path) for path in numbered if path.is_dir() and not path.is_symlink()]
 
 
 def open_source(location: str) -> ImportSource:

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 
 PARTIAL_SUFFIX: Final = ".part"  # Suffix of a file that is still being written.
+# With a number, the name of a subtree for other contents of the same versions. No module path starts without a dot.
+MOVED_TAGS_PREFIX: Final = "moved-tags-"
 MAX_UNSYNCED_BYTES: Final = 16 << 20  # Bytes that may be written before they are synced to the disk.
 T = TypeVar("T")
 

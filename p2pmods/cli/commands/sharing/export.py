@@ -23,7 +23,8 @@ from p2pmods.cli.client.sessions import parse_error_text
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_settings
 from p2pmods.cli.commands.building.get import EXIT_FAILURE, fetch_targets, print_failures
 from p2pmods.cli.modules.export_index import write_index
-from p2pmods.cli.modules.proxy_tree import ProxyTree
+from p2pmods.cli.modules.get_plan import plan_targets
+from p2pmods.cli.modules.proxy_tree import MOVED_TAGS_PREFIX, ProxyTree
 from p2pmods.cli.options import complete_files, with_settings
 from p2pmods.cli.report.last_copies import LIST_FILE, list_sections
 from p2pmods.cli.tempdirs import scratch_directory
@@ -132,27 +133,51 @@ def export(flags: Mapping[str, object], directory: Path, targets: Sequence[str])
       p2pmods export /media/usb ~/src/api ~/src/web
       p2pmods export /media/usb . golang.org/x/tools/gopls@latest
     """
-    sections = list_sections(Path(targets[0])) if len(targets) == 1 else []
-    if len(sections) > 1:
-        return _export_sections(flags, directory, sections)
-    return _export(flags, directory, targets)
-
-
-def _export_sections(flags: Mapping[str, object], directory: Path, sections: Sequence[bytes]) -> int:
-    """Export each go.sum to its own directory, because a module proxy has only one content for each version."""
-    tree = ProxyTree(directory)
-    # A name without a dot cannot start a module path.
-    others = [tree.subtree(f"moved-tags-{number}").root for number in range(1, len(sections))]
-    statuses = []
     with scratch_directory("export") as scratch:
-        file = scratch / LIST_FILE
-        for destination, section in zip([directory, *others], sections, strict=True):
+        groups = _compatible_groups(_split_lists(targets, scratch))
+        return _export_groups(flags, directory, groups) if len(groups) > 1 else _export(flags, directory, targets)
+
+
+def _split_lists(targets: Sequence[str], scratch: Path) -> list[str]:
+    """Replace each list of last copies with the go.sum files that it consists of."""
+    split: list[str] = []
+    for target in targets:
+        sections = list_sections(Path(target))
+        if not sections:
+            split.append(target)
+        for section in sections:
+            file = scratch / f"{len(split)}-{LIST_FILE}"
             file.write_bytes(section)
-            statuses.append(_export(flags, destination, [str(file)]))
+            split.append(str(file))
+    return split
+
+
+def _compatible_groups(targets: list[str]) -> list[list[str]]:
+    """Group the targets so that the go.sum files of each group agree on every hash."""
+    if len(targets) <= 1:
+        return [targets]
+    groups: list[tuple[list[str], dict[tuple[str, str], str]]] = []
+    for target in targets:
+        hashes = {name: h1 for sums in plan_targets([target]).sums.values() for name, h1 in sums.hashes.items()}
+        for members, known in groups:
+            if all(known.get(name, h1) == h1 for name, h1 in hashes.items()):
+                members.append(target)
+                known.update(hashes)
+                break
+        else:
+            groups.append(([target], hashes))
+    return [members for members, _ in groups]
+
+
+def _export_groups(flags: Mapping[str, object], directory: Path, groups: Sequence[Sequence[str]]) -> int:
+    """Export each group to its own directory, because a module proxy has only one content for each version."""
+    tree = ProxyTree(directory)
+    others = [tree.subtree(f"{MOVED_TAGS_PREFIX}{number}").root for number in range(1, len(groups))]
+    statuses = [_export(flags, root, group) for root, group in zip([directory, *others], groups, strict=True)]
     names = join_with_and([printable(str(other), 500) for other in others])
     warn(
         f"some tags have moved, so their other contents are in {names}"
-        "\nhint: keep the export, and import each of those directories separately, without `--trust-private`"
+        "\nhint: keep the export; to build with those contents, use their directory, or import the whole export"
     )
     return max(statuses)
 

@@ -79,15 +79,19 @@ def import_modules(flags: Mapping[str, object], location: str, *, trusts_private
 
 async def _import_all(node: RunningNode, source: ImportSource, options: Mapping[str, object], totals: Totals) -> None:
     from p2pmods.cli.modules.import_batch import import_batch
+    from p2pmods.cli.modules.import_sources import moved_tag_sources
 
+    # Only one content of a version can be published. The others are served by their hashes.
+    others = [(other, {**options, "trust_private": False}) for other in moved_tag_sources(source)]
     is_empty = True
-    async with aclosing(_batches(source, totals)) as batches:
-        async for batch in batches:
-            results = await import_batch(node, source, batch, options)
-            is_empty = False
-            if any(reason for *_, reason in results):
-                await source.check_available()
-            totals.add(results)
+    for part, part_options in [(source, options), *others]:
+        async with aclosing(_batches(part, totals)) as batches:
+            async for batch in batches:
+                results = await import_batch(node, part, batch, part_options)
+                is_empty = False
+                if any(reason for *_, reason in results):
+                    await part.check_available()
+                totals.add(results)
     if is_empty and not totals.failures:
         raise UserError(
             f"no modules found in {printable(source.name, 500)}"

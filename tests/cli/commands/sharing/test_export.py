@@ -330,8 +330,9 @@ def pin(data: Path, key: FileKey, content: bytes) -> str:
 
 
 @pytest.mark.go
-async def test_export_that_uninstall_advises_saves_every_needed_content_of_a_moved_tag(
-    sandbox: Sandbox, other_machine: OtherMachine, drive: Path
+@pytest.mark.parametrize("is_advised", [True, False], ids=["advised by uninstall", "of both projects"])
+async def test_export_saves_every_needed_content_of_a_moved_tag(
+    is_advised: bool, sandbox: Sandbox, other_machine: OtherMachine, drive: Path
 ) -> None:
     lib, private = ModuleVersion("corp.example/lib", "v1.0.0"), {"GOPRIVATE": "corp.example"}
     keys = FileKey(lib, FileKind.MOD), FileKey(lib, FileKind.ZIP)
@@ -353,16 +354,16 @@ async def test_export_that_uninstall_advises_saves_every_needed_content_of_a_mov
     manifest.write_bytes(sign_manifest(Manifest(lib, mod_h1, zip_h1), Ed25519PrivateKey.generate()).note)
 
     assert f"nowhere else: {lib}\n" in (await sandbox.p2pmods("uninstall")).out
-    exported = await sandbox.p2pmods("export", drive, sandbox.data / "last-copies.sum", **private)
+    targets = [sandbox.data / "last-copies.sum"] if is_advised else [sandbox.home / "old", sandbox.home / "new"]
+    exported = await sandbox.p2pmods("export", drive, *targets, **private)
     assert exported.status == 0, exported.err
     other = drive / "moved-tags-1"
     assert str(other) in exported.err
     assert {tuple((root / key.url_path).read_bytes() for key in keys) for root in (drive, other)} == expected
     assert [file.with_suffix(".mod").read_text() for file in drive.rglob("*.manifest")] == [mod]
 
-    for arguments in ((drive, "--trust-private"), (other,)):
-        imported = await other_machine.run("import", *arguments, "--offline", **private)
-        assert imported.status == 0, imported
+    imported = await other_machine.run("import", drive, "--trust-private", "--offline", **private)
+    assert imported.status == 0, imported
     why = json.loads((await other_machine.run("why", str(lib), "--json")).out)
     assert len({file["h1"] for file in why["files"] + why["pinned"] if file["h1"]}) == 4
 
