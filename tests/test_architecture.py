@@ -191,6 +191,22 @@ def test_only_the_parser_splits_goproxy_and_applies_the_default_patterns() -> No
     assert [path.name for path in MODULES if parses.search(text_of(path))] == ["download_settings.py"]
 
 
+def test_only_code_that_creates_or_promotes_pinned_files_uses_them() -> None:
+    """Everything else looks files up by name and hash, with `Store.kept`."""
+    uses = re.compile(r"(store|side_tables)\.\w*pinned|\bpinned_(bytes|path)\b")
+    outside = (path for path in MODULES if not is_in(module_name(path), "store"))
+    assert {path.relative_to(ROOT).as_posix() for path in outside if uses.search(text_of(path))} == {
+        "builds/replication/copier.py",
+        "cli/commands/building/check.py",  # It serves them from the disk, because a node may have the store open.
+        "node/control/importing.py",
+        "proxy/fetch/bucket_recovery.py",
+        "proxy/fetch/peers/by_hash.py",
+        "proxy/fetch/peers/client.py",
+        "proxy/ingest/ingester.py",
+        "proxy/ingest/prover.py",
+    }
+
+
 def test_modules_stay_small() -> None:
     assert [path for path in MODULES if len(text_of(path).splitlines()) > MAX_LINES] == []
 

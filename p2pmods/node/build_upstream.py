@@ -89,7 +89,7 @@ def _max_clone_bytes(context: NodeContext) -> float:
         statistics = context.store.counts.statistics()
     except StoreError:
         return 0
-    return limit - (statistics.bytes + statistics.pinned_bytes - statistics.linked_bytes)
+    return limit - statistics.unshared_bytes
 
 
 class _InterfaceFilter:

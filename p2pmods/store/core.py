@@ -27,7 +27,7 @@ from p2pmods.store.index.unused_files import UnusedFiles
 from p2pmods.store.index.version_lists import UpstreamLists
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Iterator
     from pathlib import Path
 
     from p2pmods.config.policy.marks import Mark
@@ -91,6 +91,16 @@ class StoreCore:
     def path_lock(self, path: str) -> threading.RLock:
         """Return the lock to hold while adding, moving or removing files of the module path `path`."""
         return self._path_locks[hash(path) % _LOCK_STRIPES]
+
+    def pages(self) -> Iterator[list[StoredFile]]:
+        """Yield all files in the store, but not the module cache, in pages ordered by key.
+
+        Blocks briefly for each page. Raises StoreError.
+        """
+        page = self.rows.page(None, self.limits.page_size)
+        while page:
+            yield page
+            page = self.rows.page(page[-1].key, self.limits.page_size)
 
     def is_modules_dir_intact(self) -> bool:
         """Return False if `modules/` was deleted, replaced or unmounted after the store was opened.

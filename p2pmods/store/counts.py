@@ -68,6 +68,15 @@ class StoreStatistics:
     deltas: FileTraffic = field(default_factory=FileTraffic)  # the delta downloads and the bytes that they saved
     deltas_since_start: FileTraffic = field(default_factory=FileTraffic)
 
+    @property
+    def total_bytes(self) -> int:
+        return self.bytes + self.pinned_bytes
+
+    @property
+    def unshared_bytes(self) -> int:
+        """The bytes that count toward the disk limit."""
+        return self.total_bytes - self.linked_bytes
+
 
 class StoreCounts:
     """Counting a large store is slow, so each count is kept until the index changes."""

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Container
 
     from p2pmods.store.core import StoreCore
+    from p2pmods.store.pinned import PinnedFiles
     from p2pmods.store.trust.file_verification import VerifiedFile
 
 
@@ -103,8 +104,9 @@ class Withdrawer:
     between.
     """
 
-    def __init__(self, core: StoreCore) -> None:
+    def __init__(self, core: StoreCore, pinned: PinnedFiles) -> None:
         self._core = core
+        self._pinned = pinned
 
     def remove(self, module: ModuleVersion) -> RemoveReport:
         """Delete a version's files and leave a tombstone. See `Store.remove`."""
@@ -147,12 +149,18 @@ class Withdrawer:
                     raise
             finally:
                 core.generation += 1  # Only after the mark is in effect, so that no response cache is refilled.
-            for key in _keys(module) if mark.state is not MarkState.BLOCKED else ():
-                stored = core.rows.get(key) or placeholder_row(core.layout, key, core.clock())
-                if stored.path.exists():  # Even if it has no row: file:// readers do not use the index.
-                    core.quarantine(stored, f"{mark.state.value}: {mark.reason}")
+            if mark.state is not MarkState.BLOCKED:
+                self._quarantine(module, f"{mark.state.value}: {mark.reason}")
             core.drop_rows(module)
             core.update_file_proxy(module.path)
+
+    def _quarantine(self, module: ModuleVersion, reason: str) -> None:
+        core = self._core
+        for key in _keys(module):
+            stored = core.rows.get(key) or placeholder_row(core.layout, key, core.clock())
+            if stored.path.exists():  # Even if it has no row: file:// readers do not use the index.
+                core.quarantine(stored, reason)
+        self._pinned.quarantine_version(module, reason)
 
     def lift(self, module: ModuleVersion, state: MarkState) -> bool:
         """Remove a mark. Return False if there was none. Raises StoreError."""

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from p2pmods.store.core import StoreCore
+    from p2pmods.store.kept import KeptFiles
     from p2pmods.store.pinned import PinnedFiles
     from p2pmods.store.types import StoredFile
 
@@ -26,16 +27,16 @@ if TYPE_CHECKING:
 class LinkedZips:
     """The linked zips, both stored and pinned. `files` and `bytes` are as of the last `count`. Thread-safe."""
 
-    def __init__(self, core: StoreCore, pinned: PinnedFiles) -> None:
+    def __init__(self, core: StoreCore, pinned: PinnedFiles, kept: KeptFiles) -> None:
         self.files = self.bytes = 0
         self.on_unlinked: Listeners[[Iterable[FileKey]]] = Listeners()
+        self.copies = kept.copies
         self._core = core
         self._pinned = pinned
         self._lock = threading.Lock()
         self._linked: dict[str, FileKey] | None = None  # by file name; None if all zips must be counted
         self._changed: set[FileKey] = set()
-        core.rows.on_change.append(self.record_change)
-        pinned.on_change.append(self.record_change)
+        kept.on_change.append(self.record_change)
 
     def record_change(self, keys: Iterable[FileKey]) -> None:
         self._changed.update([key for key in keys if key.kind is FileKind.ZIP])
@@ -52,11 +53,6 @@ class LinkedZips:
         stored = {str(self._core.layout.file(key)): key for key in self._core.rows.zip_keys()}
         pinned = {str(file.path): file.key for file in self._pinned.all_files() if file.key.kind is FileKind.ZIP}
         return stored | pinned
-
-    def copies(self, key: FileKey) -> list[StoredFile]:
-        """Return the stored and the pinned files of `key`. Raises StoreError."""
-        files = (self._core.rows.get(key, is_scan=True), *self._pinned.files_for(key.module))
-        return [file for file in files if file is not None and file.key == key]
 
     def count(self) -> None:
         """Look at the disk again. Blocks. Raises StoreError."""

@@ -130,7 +130,10 @@ class PinnedFiles:
         if checked.h1 != h1:
             return None
         source = Source(SourceKind.PEER, "", at)
-        return StoredFile(key, path, checked.size, checked.sha256, h1, source, _EVIDENCE, fingerprint)
+        is_pinned = path.parent == self._root
+        return StoredFile(
+            key, path, checked.size, checked.sha256, h1, source, _EVIDENCE, fingerprint, is_pinned=is_pinned
+        )
 
     def check(self, key: FileKey, path: Path) -> tuple[CheckedFile, str]:
         """Check the file at `path`, which is pinned or in the module cache. Return the result and its fingerprint.
@@ -199,7 +202,7 @@ class PinnedFiles:
 
     def _file(self, key: FileKey, path: Path, h1: str, source: Source) -> StoredFile:
         entry = self._directory.entry(path.name)
-        return StoredFile(key, path, entry.size if entry else 0, "", h1, source, _EVIDENCE, "")
+        return StoredFile(key, path, entry.size if entry else 0, "", h1, source, _EVIDENCE, "", is_pinned=True)
 
     def _usable(self, files: list[StoredFile]) -> list[StoredFile]:
         return [file for file in files if self._is_usable(file.path.name)]
@@ -310,10 +313,7 @@ class PinnedFiles:
     def mark_expendable(self, key: FileKey, h1: str) -> None:
         """Mark a file that no local client has requested yet."""
         if (path := self._look(key, h1)) is not None:
-            with suppress(OSError):
-                if path.lstat().st_nlink == 1:  # Otherwise, the time also belongs to Go's module cache.
-                    os.utime(path, (0, 0))
-            self._directory.look(path.name)
+            self._directory.set_time(path.name, 0)
 
     def mark_used(self, key: FileKey, h1: str) -> None:
         """Record that a local client has requested the file, and undo `mark_expendable`."""
@@ -326,8 +326,16 @@ class PinnedFiles:
             self._directory.look(path.name)
 
     def last_used(self, file: StoredFile) -> float:
-        """Return the Unix time of the file's arrival, or of its last request since the store was opened."""
-        return self._requested.get(file.path.name, file.source.at)
+        """Return the Unix time of the file's last request, or else of its arrival."""
+        entry = self._directory.entry(file.path.name)
+        saved = max(file.source.at, entry.last_used if entry else 0)
+        return self._requested.get(file.path.name, saved)
+
+    def save_uses(self) -> None:
+        """Keep the times of the requests for the next start. This changes fingerprints, so call it last."""
+        for name in self._directory.names():
+            if (at := self._requested.get(name)) is not None and not self.is_expendable(self._root / name):
+                self._directory.set_time(name, int(at))
 
     def is_expendable(self, path: Path) -> bool:
         """Return whether the file at `path` was marked with `mark_expendable`, or is gone."""
@@ -363,16 +371,24 @@ class PinnedFiles:
             self._forget(file)
             return freed
 
-    def remove(self, module: ModuleVersion) -> None:
-        """Delete the files of a version that has been marked. Raises StoreError."""
+    def remove(self, module: ModuleVersion) -> list[int]:
+        """Delete the files of a version that has been marked, and return their sizes. Raises StoreError."""
         with self._lock:
-            for file in self.rows_for(module):
-                self.discard(file, "the version was removed")
+            sizes = [self.discard(file, "the version was removed") for file in self.rows_for(module)]
             suffix = f"-{version_digest(module)}.mod"
             for name in [name for name in self._orphans if name.endswith(suffix)]:
                 fs.remove(self._root / name)
                 self._directory.look(name)
                 self._directory.revoke(name)
+        return [size for size in sizes if size]
+
+    def quarantine_version(self, module: ModuleVersion, reason: str) -> None:
+        """Like `remove`, but move the files into quarantine."""
+        with self._lock:
+            for file in self.rows_for(module):
+                if not self._is_shared(file):
+                    self.quarantine(file, reason)
+            self.remove(module)
 
     def quarantine(self, file: StoredFile, reason: str) -> None:
         """Move a file into quarantine. Raises StoreError."""

@@ -27,10 +27,14 @@ _INSERT: Final = "INSERT OR REPLACE INTO pinned_checks VALUES (?, ?, ?)"
 
 
 class Entry(NamedTuple):
-    """A file as it was last seen on disk. An expendable file has a modification time of 0."""
+    """A file as it was last seen on disk.
+
+    An expendable file has a modification time of 0. Any other time in whole seconds is its `last_used`.
+    """
 
     size: int
     is_expendable: bool
+    last_used: int
 
 
 class _Check(NamedTuple):
@@ -79,10 +83,23 @@ class PinnedDirectory:
                 entry = None
                 self._entries.pop(name, None)
             else:
-                entry = self._entries[name] = Entry(status.st_size, status.st_mtime == 0)
+                seconds, fraction = divmod(status.st_mtime_ns, 10**9)
+                entry = self._entries[name] = Entry(status.st_size, status.st_mtime == 0, 0 if fraction else seconds)
             if entry != before:
                 self.used_bytes += (entry.size if entry else 0) - (before.size if before else 0)
                 self.changes += 1
+
+    def set_time(self, name: str, at: int) -> None:
+        """Set a file's modification time, unless it is a hard link, whose time also belongs to Go's module cache."""
+        path = self._path / name
+        with suppress(OSError):
+            if path.lstat().st_nlink == 1:
+                os.utime(path, (at, at))
+        self.look(name)
+
+    def names(self) -> list[str]:
+        with self._lock:
+            return list(self._entries)
 
     def entry(self, name: str) -> Entry | None:
         return self._entries.get(name)

@@ -95,11 +95,10 @@ class Scrubber:
     def _check(self, stored: StoredFile) -> bool:
         """Verify one file from disk. Return False if it is damaged or missing."""
         _drop_from_page_cache(stored)
-        is_pinned = stored.path.parent == self._core.layout.pinned
         is_intact, failure = True, None
         with error_boundary("cache read", file=str(stored.key)):
             try:
-                if is_pinned:
+                if stored.is_pinned:
                     is_intact = self._pinned.find_damage(stored) is None
                 else:
                     is_intact = self._verifier.verify(stored.key, force=True) is not None or stored.synthesized
@@ -107,7 +106,7 @@ class Scrubber:
                 failure = error
         if failure is not None:
             raise failure
-        if not is_pinned:
+        if not stored.is_pinned:
             self._core.rows.record_read(stored.key, self._core.clock())
         return is_intact
 

@@ -43,6 +43,7 @@ from p2pmods.store.index.audit_rotation import rotate_audit
 from p2pmods.store.index.bucket_queue import BucketQueue
 from p2pmods.store.index.upstream_verdicts import Verdicts
 from p2pmods.store.index.zip_checks import ZipChecks
+from p2pmods.store.kept import KeptFiles
 from p2pmods.store.linked_zips import LinkedZips
 from p2pmods.store.module_cache import ModuleCache, ModuleCacheScanner
 from p2pmods.store.pinned import PinnedFiles
@@ -62,7 +63,7 @@ from p2pmods.store.types import (
 from p2pmods.store.zip_linker import ZipLinker
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
     from pathlib import Path
 
     from p2pmods.config.policy.rules import Rules
@@ -103,9 +104,11 @@ class Store:
         self._lock = lock
         self.limits = core.limits
         self._verifier = FileVerifier(core)
-        self.pinned = PinnedFiles(core)
+        self.pinned = PinnedFiles(core)  # only for code that creates or promotes them; see `kept`
+        self.kept = KeptFiles(core, self.pinned)
+        self.pages = core.pages
         self._committer = Committer(core, self._verifier, self.pinned)
-        self._withdrawer = Withdrawer(core)
+        self._withdrawer = Withdrawer(core, self.pinned)
         self._evictor = Evictor(core, self.traffic.requested)
         self._scrubber = Scrubber(core, self._verifier, self.pinned)
         self._limiter = trio.CapacityLimiter(core.limits.max_verify_threads)
@@ -117,7 +120,7 @@ class Store:
         self.on_damaged = core.on_damaged
         self.alarms = AlarmRecords(core, self._withdrawer)
         self.on_read: Listeners[[Iterable[FileKey]]] = Listeners()  # gets the files that are served or copied
-        self.linked = LinkedZips(core, self.pinned)
+        self.linked = LinkedZips(core, self.pinned, self.kept)
         self.linker = ZipLinker(core, self.pinned, self.linked, self.vanished)
         self.counts = StoreCounts(core, self.pinned, self.linked, self.savings, self.alarms)
         self._logged_refusals: LockedBoundedDict[tuple[FileKey, str], None] = LockedBoundedDict(_MAX_LOGGED_EVENTS)
@@ -153,6 +156,7 @@ class Store:
         if self._lock.is_locked:
             with suppress(StoreError):
                 self.traffic.flush()
+            self.pinned.save_uses()
             for path in self._core.file_proxy.postponed.copy():
                 with self._core.path_lock(path):
                     self._core.update_file_proxy(path)
@@ -175,6 +179,11 @@ class Store:
             self._generation_rules = rules
             self._core.generation += 1
         return self._core.generation
+
+    @property
+    def revision(self) -> int:
+        """Like `generation`, but also increases when a file that is kept by its hash arrives, is synced or goes."""
+        return self.generation + self.pinned.changes
 
     @property
     def rules(self) -> Rules:
@@ -260,9 +269,8 @@ class Store:
 
     def find_damaged(self, files: Sequence[StoredFile]) -> dict[FileKey, str]:
         """Verify stored or pinned `files`, remove the corrupt ones, and return why each failed. Blocks."""
-        pinned = {file for file in files if file.path.parent == self._core.layout.pinned}
-        damaged = {file.key: reason for file in pinned if (reason := self.pinned.find_damage(file))}
-        return damaged | self._verifier.find_damaged(file for file in files if file not in pinned)
+        damaged = {file.key: reason for file in files if file.is_pinned and (reason := self.pinned.find_damage(file))}
+        return damaged | self._verifier.find_damaged(file for file in files if not file.is_pinned)
 
     async def scrub(self) -> ScrubReport:
         """Slowly verify every file that has not been read for `limits.scrub_interval`. Raises StoreError.
@@ -336,33 +344,40 @@ class Store:
         without_pins = tuple(item for item in row.evidence if not isinstance(item, Pin))
         return evidence_strength(without_pins, signers, key.module.path) > 0
 
-    def has_several_contents(self, module: ModuleVersion) -> bool:
-        """Return whether a file of the version is kept with two hashes, as after a moved tag. Raises StoreError."""
-        return any(len(self.kept_hashes(FileKey(module, kind))) > 1 for kind in (FileKind.MOD, FileKind.ZIP))
+    def signed_copy(self, key: FileKey) -> StoredFile | None:
+        """Return the pinned file whose hash a trusted manifest lists. This does not count as its use. Blocks."""
+        h1 = self.signed_h1(key)
+        return None if h1 is None or self.refusal(key) else self.pinned.find(key, h1)
 
-    def kept_hashes(self, key: FileKey) -> set[str]:
-        """Return the hashes under which the file is stored or pinned. Raises StoreError."""
-        return {file.h1 for file in self._kept(key, is_scan=False) if file.h1}
-
-    def kept_copies(self, key: FileKey, h1: str) -> list[StoredFile]:
-        """Return the stored and pinned copies with this hash, unread and even if refused. Raises StoreError."""
-        return [file for file in self._kept(key, is_scan=True) if file.h1 == h1]
-
-    def _kept(self, key: FileKey, *, is_scan: bool) -> list[StoredFile]:
-        row = self._core.rows.get(key, is_scan=is_scan)
-        pinned = self.pinned.copies_of(key)
-        return pinned if row is None else [row, *pinned]
-
-    def recorded_copies(self, key: FileKey) -> list[StoredFile]:
+    def recorded_copies(self, key: FileKey, *, is_scan: bool = False) -> list[StoredFile]:
         """Return `rows_for(key)` and the pinned copies, which must not be served by name. Raises StoreError."""
         pinned = self.pinned.copies_of(key)  # These are read first, because they may move into the store.
-        return [*self.rows_for(key), *pinned]
+        return [*self.rows_for(key, is_scan=is_scan), *pinned]
 
-    def kept_files(self) -> Iterator[StoredFile]:
-        """Yield all pinned files, and then all stored ones. Blocks. Raises StoreError."""
-        yield from self.pinned.all_files()
-        for page in self.pages():
-            yield from page
+    def readable_copies(self, key: FileKey) -> list[StoredFile]:
+        """Return `recorded_copies` for `open_file`, or nothing if the file is refused. Blocks. Raises StoreError."""
+        copies = [] if self.marks(key) else self.recorded_copies(key)
+        found = (self.pinned.find(key, file.h1) if file.is_pinned and file.h1 else file for file in copies)
+        return [file for file in found if file is not None]
+
+    def received_files(self, is_wanted: Callable[[str], bool]) -> list[StoredFile]:
+        """Return the wanted paths' files that came from others, and rest on a signature or a go.sum. Blocks."""
+        files = [file for file in self.pinned.all_files() if is_wanted(file.key.module.path)]
+        for path in filter(is_wanted, self.counts.unproven_by_path()):
+            files += self.file_rows.signed(path)
+        return [file for file in files if file.source.kind.is_untrusted]
+
+    def trusted_kinds(self, path: str) -> dict[str, set[FileKind]]:
+        """Return the kinds of file of each version that a client can get without a go.sum, unless refused. Blocks."""
+        found: dict[str, set[FileKind]] = {}
+        for file in self.pinned.files_of_path(path):  # These come first, because they may move into the store.
+            if file.h1 == self.signed_h1(file.key):
+                found.setdefault(file.key.module.version, set()).add(file.key.kind)
+        distrusted = {key.module.version for key in self.distrusted(path)}
+        for held in self.versions(path):
+            if held.version not in distrusted:
+                found.setdefault(held.version, set()).update(kind for kind in FileKind if getattr(held, kind.value))
+        return found
 
     def distrusted(self, path: str) -> set[FileKey]:
         """Return the stored files of the module `path` that fail `is_still_trusted`. Blocks. Raises StoreError."""
@@ -398,6 +413,12 @@ class Store:
         stored = self._core.rows.filter_stored([key for key in keys if not self._core.marks.lookup(key)])
         return stored.difference(self.unreadable.copy(), *map(self.distrusted, {key.module.path for key in stored}))
 
+    def filter_kept(self, keys: Collection[FileKey]) -> set[FileKey]:
+        """Like `filter_stored`, but include the keys that can be served only to a client with the right hash."""
+        paths = set(self.side_tables.pinned_paths())
+        candidates = (key for key in keys if key.module.path in paths and not self.refusal(key))
+        return set(filter(self.pinned.copies_of, candidates)) | self.filter_stored(keys)
+
     def filter_unproven(self, modules: Iterable[ModuleVersion]) -> set[FileKey]:
         """Return the `.mod` files and zips of `modules` that are in the store or the module cache without any proof.
 
@@ -414,16 +435,6 @@ class Store:
         page = self._core.rows.page(after, self.limits.page_size, in_module_cache=in_module_cache)
         proven = [row for row in page if row.proven and not self._core.marks.lookup(row.key)]
         return proven, page[-1].key if page else None
-
-    def pages(self) -> Iterator[list[StoredFile]]:
-        """Yield all files in the store, but not the module cache, in pages ordered by key.
-
-        Blocks briefly for each page. Raises StoreError.
-        """
-        page = self._core.rows.page(None, self.limits.page_size)
-        while page:
-            yield page
-            page = self._core.rows.page(page[-1].key, self.limits.page_size)
 
     def guest_files(self, path: str) -> set[FileKey]:
         """Return the files of a module that only the guests of `p2pmods share` have requested. Raises StoreError."""
@@ -594,15 +605,16 @@ class Store:
     def remove(self, module: ModuleVersion) -> RemoveReport:
         """Remove all files of `module` and leave a tombstone, which takes effect even if this raises StoreError."""
         try:
-            return self._withdrawer.remove(module)
+            stored = self._withdrawer.remove(module)
         finally:
             self.manifests.remove(module)
             self.copied_manifests.remove(module)
             self.witnesses.remove(module)
-            self.pinned.remove(module)
+            sizes = self.pinned.remove(module)
             for path in quarantined_files(self._core.layout, module):
                 with fs.as_store_error("remove", path), suppress(FileNotFoundError):
                     fs.unlink(path)
+        return RemoveReport(module, stored.files + len(sizes), stored.bytes + sum(sizes))
 
     def lift_tombstone(self, module: ModuleVersion) -> bool:
         """Remove the tombstone because the user wants `module` again. Return False if there was none."""
@@ -615,8 +627,6 @@ class Store:
         even if this raises StoreError.
         """
         self._withdrawer.withdraw(Mark(module, state, FileKind.ZIP.value, reason, self._core.clock()))
-        if state is MarkState.MALWARE:
-            self.pinned.remove(module)
 
     def reinstate(self, mark: Mark) -> None:
         """Remove a mark that `withdraw` set. Blocks briefly. Raises StoreError."""

@@ -52,6 +52,7 @@ class StoredFile:
     fingerprint: str
     in_module_cache: bool = False
     synthesized: bool = False
+    is_pinned: bool = False  # so it may be served only by its hash
 
     @property
     def proven(self) -> bool:

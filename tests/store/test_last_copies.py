@@ -15,13 +15,15 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from p2pmods.base.errors import StoreError
 from p2pmods.builds.projects.go_cache.cache_writer import CacheWriter
 from p2pmods.builds.projects.retention.inventory import Inventory
-from p2pmods.config.policy.marks import VersionRefused
+from p2pmods.config.policy.marks import MarkState, VersionRefused
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.node.control.last_copy_report import last_copy_report
 from p2pmods.protocol.replication.needs import Need
 from p2pmods.protocol.transfer.witness_messages import MAX_WITNESSES, Witness
+from p2pmods.proxy.fetch.cache_contents import LocalFiles
 from p2pmods.proxy.fetch.peers.unsigned_versions import unwitnessed_hashes, was_received
 from p2pmods.store.datadir import fs
+from p2pmods.store.datadir.inventory import read_inventory
 from p2pmods.store.files import file_proxy
 from p2pmods.store.index.audit_rotation import rotate_audit
 from p2pmods.store.limits import StoreLimits
@@ -197,7 +199,7 @@ def test_a_replaced_file_is_neither_found_nor_promoted(store):
     assert store.pinned.find(ZIP, file.h1) is None
     pin(store, ZIP).path.write_bytes(content_of(ZIP, "tampered"))
     store.promote_pinned(file, ExpectedHash(file.h1, Pin("go.sum")))
-    assert store.kept_hashes(ZIP) == set()
+    assert store.kept.hashes(ZIP) == set()
 
 
 def test_eviction_spares_files_in_use_and_takes_the_metadata_last(store, data, clock):
@@ -341,11 +343,11 @@ async def test_a_hash_finds_its_own_content_and_a_name_finds_no_pinned_file(stor
     assert (await store.get(ZIP)).path == stored.path
     for file in (pinned, stored):
         assert (await store.get_by_hash(ZIP, file.h1)).path == file.path
-        assert [copy.path for copy in store.kept_copies(ZIP, file.h1)] == [file.path]
+        assert [copy.path for copy in store.kept.copies(ZIP, file.h1)] == [file.path]
     for h1 in ("", mod.h1):
-        assert (await store.get_by_hash(ZIP, h1), store.kept_copies(ZIP, h1)) == (None, [])
+        assert (await store.get_by_hash(ZIP, h1), store.kept.copies(ZIP, h1)) == (None, [])
     assert {file.h1 for file in store.recorded_copies(ZIP)} == {pinned.h1, stored.h1}
-    assert {file.h1 for file in store.kept_files() if file.h1 and not file.proven} == {pinned.h1, stored.h1, mod.h1}
+    assert {file.h1 for file in store.kept.all() if file.h1 and not file.proven} == {pinned.h1, stored.h1, mod.h1}
     store.poison(ZIP, "two records conflict")
     with pytest.raises(VersionRefused):
         await store.get_by_hash(ZIP, pinned.h1)
@@ -380,3 +382,49 @@ def test_the_list_to_export_has_the_needed_content_of_a_moved_tag(store):
         copies = commands.projects.last_copies
         copies.needed.return_value = copies.only_here.return_value = [Need(str(ZIP), file.h1)]
         assert last_copy_report(commands, None)["go_sum"].split() == [WIDGET.path, WIDGET.version, file.h1]
+
+
+def test_sizes_include_every_content(store, data):
+    size = sum(file.size for file in (pin(store, ZIP, "a"), pin(store, ZIP, "b"), put(store, ZIP)))
+    found = read_inventory(data)
+    assert (found.modules, found.size) == (3, store.counts.statistics().total_bytes)
+    assert store.remove(WIDGET).bytes == found.size >= size
+
+
+@pytest.mark.parametrize("state", [MarkState.POISONED, MarkState.MALWARE, MarkState.BLOCKED])
+def test_every_content_of_a_withdrawn_version_is_quarantined_unless_it_is_only_blocked(store, data, state):
+    files = pin(store, ZIP, "old"), put(store, ZIP)
+    other = pin(store, key("zip", NEWER))
+    if state is MarkState.POISONED:
+        store.poison(ZIP, "two records conflict")
+    else:
+        store.withdraw(WIDGET, state, "refused")
+    stays = state is MarkState.BLOCKED
+    assert [file.path.exists() for file in (*files, other)] == [stays, stays, True]
+    assert len(list(data.glob("quarantine/*.zip-*"))) == (0 if stays else 2)
+    assert store.readable_copies(ZIP) == []
+
+
+def test_the_last_use_survives_a_restart_and_changes_no_file_of_go(store, data, clock, tmp_path):
+    used, unused, linked = (pin(store, ZIP, note) for note in "abc")
+    os.link(linked.path, tmp_path / "cached.zip")
+    modified = linked.path.stat().st_mtime_ns
+    clock.now += DAY
+    for file in (used, linked):
+        store.pinned.mark_used(ZIP, file.h1)
+    store.close()
+    with closing(open_store(data, clock=clock)) as again:
+        assert [again.pinned.last_used(file) for file in (used, unused)] == [int(clock.now), ANN.at]
+    assert linked.path.stat().st_mtime_ns == modified
+
+
+def test_verify_reports_each_damaged_content(store):
+    for file in (pin(store, ZIP, "a"), pin(store, ZIP, "b"), put(store, ZIP)):
+        damage(file.path, "truncated")
+    assert [name for page in store.kept.pages_to_verify([WIDGET]) for name in store.find_damaged(page)] == [ZIP] * 3
+
+
+def test_check_counts_only_the_content_that_go_sum_lists(store):
+    hashes = None, put(store, ZIP).h1, pin(store, ZIP, "old").h1, admitted(ZIP, "absent")[0].file.h1
+    held = [LocalFiles(store, None).filter_held([ZIP], {ZIP: h1}.get) for h1 in hashes]
+    assert held == [{ZIP}, {ZIP}, {ZIP}, set()]

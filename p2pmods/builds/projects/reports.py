@@ -248,18 +248,13 @@ class ProjectReports:
         """Return the needs that have no copy with their hash, not even in Go's module cache."""
         if not keys:
             return set()
-        stored = self.store.filter_stored(keys.values())
-        pinned_paths = set(self.store.side_tables.pinned_paths())
-        maybe_pinned = [key for key in keys.values() if key.module.path in pinned_paths]
-        held = stored | self.local_files.filter_held(maybe_pinned)
-        if self.local_files.module_cache is not None:
-            held |= self.local_files.module_cache.filter_found(keys.values())
-        # The store and the pinned files may have a private version with another hash, if its tag was moved.
-        doubtful = stored | {key for key in maybe_pinned if self.store.pinned.files_for(key.module)}
+        kept = self.store.filter_kept(keys.values())  # After a moved tag, these may have another hash.
+        cache = self.local_files.module_cache
+        held = kept if cache is None else kept | cache.filter_found(keys.values())
         return {
             need
             for need, key in keys.items()
-            if key not in held or (key in doubtful and not self.local_files.has_usable(key, need.h1 or None))
+            if key not in held or (key in kept and not self.local_files.has_usable(key, need.h1 or None))
         }
 
     def _find_missing_direct(self, projects: Sequence[KnownProject], proxies: str) -> dict[str, set[Need]]:

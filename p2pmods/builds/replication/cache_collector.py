@@ -148,7 +148,7 @@ class CacheCollector:
                 await self._ingester.ingest_from_module_cache(key, path, source)
         if not await trio.to_thread.run_sync(self._inventory.find, [need]):
             await self._pin(need, path, source)
-        if await trio.to_thread.run_sync(self._store.has_several_contents, key.module):
+        if await trio.to_thread.run_sync(self._store.kept.has_several_contents, key.module):
             info = FileKey(key.module, FileKind.INFO)
             await trio.to_thread.run_sync(self._store.drop_info, info, "its tag has moved")
 

@@ -141,7 +141,7 @@ class CacheFiller:
     def _state(self) -> object:
         review = time.monotonic() // self._limits.reread_interval
         settings = self._go_settings.current()[0], is_off(self._store.data)
-        files = self._private_changes, self._store.generation, self._store.pinned.changes
+        files = self._private_changes, self._store.revision
         return self._projects.version, files, settings, review
 
     async def _do_round(self, history: CacheHistory) -> None:
@@ -182,7 +182,7 @@ class CacheFiller:
             lacks_content = bool(missing) and len(missing) == len(version.needs)
             may_add_info = bool(files) or not (lacks_content or deleted)
             needs_info = version.is_selected and info in absent and may_add_info
-            if needs_info and self._store.has_several_contents(module):
+            if needs_info and self._store.kept.has_several_contents(module):
                 needs_info = False  # The stored file may describe the other content.
             if (files or needs_info) and self._is_allowed(cache, version):
                 yield _Gap(cache, record, info, files, needs_info)

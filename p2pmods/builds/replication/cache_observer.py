@@ -84,7 +84,7 @@ class CacheObserver:
 
     def _known_files(self) -> Iterator[str]:
         """Yield the files that `go` or an earlier release may have put into a cache, except verified ones. Blocks."""
-        yield from (str(file.key) for file in self._store.kept_files() if file.h1 and not file.proven)
+        yield from (str(file.key) for file in self._store.kept.all() if file.h1 and not file.proven)
 
     async def have_caches_changed(self) -> bool:
         def compare() -> bool:

@@ -103,7 +103,7 @@ class Confirmations:
             key = need.key
             if need.name not in protected or self._store.refusal(key) is not None:
                 continue
-            copies = self._store.kept_copies(key, need.h1)
+            copies = self._store.kept.copies(key, need.h1)
             if copies and not self._store.find_damaged(copies) and copies[0].path.exists():
                 kept.add(need)
 

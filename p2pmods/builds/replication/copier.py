@@ -21,7 +21,7 @@ from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.errors import PeerError, SourceError, StoreError, SumdbError, describe_error
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.mesh.all_meshes import directories
-from p2pmods.mesh.transfer.by_hash import requests_for
+from p2pmods.mesh.transfer.by_hash import requests_for, with_distinct_names
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.protocol.directory.replication_queue import QueuedVersion
 from p2pmods.proxy.fetch.request import FetchRequest
@@ -103,15 +103,17 @@ class Copier:
         keys = await trio.to_thread.run_sync(lambda: {need: need.key for need in sorted(needs)})
         local = await trio.to_thread.run_sync(self._fetcher.local_files.filter_held, list(keys.values()))
         public = [key for need, key in keys.items() if not need.h1 and key not in local]
-        private = requests_for({key: need.h1 for need, key in keys.items()})
-        holders = await mesh.by_hash.locate(private) if private else {}
+        holders: dict[tuple[FileKey, str], list[str]] = {}
+        for hashes in with_distinct_names((key, need.h1) for need, key in keys.items() if need.h1):
+            located = await mesh.by_hash.locate(requests_for(hashes))
+            holders |= {(key, hashes[key]): nodes for key, nodes in located.items()}
         for key, providers in (await mesh.lookups.locate_all(public)).items():
-            holders[key] = [provider.node for provider in providers]
+            holders[key, ""] = [provider.node for provider in providers]
         spared = mesh.spared()
-        found = {*local, *(key for key, nodes in holders.items() if not spared.issuperset(nodes))}
+        found = {content for content, nodes in holders.items() if not spared.issuperset(nodes)}
         versions: dict[ModuleVersion, list[Need]] = {}
         for need, key in keys.items():
-            if key in found:
+            if key in local or (key, need.h1) in found:
                 versions.setdefault(key.module, []).append(need)
         return list(versions.values())
 

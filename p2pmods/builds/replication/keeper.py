@@ -22,7 +22,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import takewhile
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import trio
 
@@ -67,11 +67,17 @@ _DAY: Final = 86400  # seconds
 _REVIEW_INTERVAL: Final = 3600  # seconds between checks of whether a limit still holds back extra files
 
 
+class _File(NamedTuple):
+    """A name with its hash in go.sum, or "". After a moved tag, two projects need one name with different hashes."""
+
+    key: FileKey
+    h1: str
+
+
 @dataclass(frozen=True, slots=True)
 class _Missing:
-    """A file to fetch, with its hash in go.sum. `is_required` means that a build is known to read it, or may soon."""
+    """How to fetch a file. `is_required` means that a build is known to read it, or may soon."""
 
-    h1: str
     is_required: bool
     privacy: PrivacyDecision = field(compare=False)
     demand: Demand = Demand.OWN
@@ -133,16 +139,16 @@ class Keeper:
         self._was_online = True
         self._limits = limits
         self._overruled_count = 0  # the files that were no longer allowed in their turn; each causes a new plan
-        self._missing: dict[FileKey, _Missing] = {}  # the plan, with the most urgent file first
+        self._missing: dict[_File, _Missing] = {}  # the plan, with the most urgent file first
         self._planned_wishes: object = None
         self._planned_state: object = None
         self._planned_withheld = 0
-        self._queue: deque[FileKey] = deque()
-        self._in_flight: dict[FileKey, _Missing] = {}
+        self._queue: deque[_File] = deque()
+        self._in_flight: dict[_File, _Missing] = {}
         self._download_ended = trio.lowlevel.ParkingLot()
-        self._yielding: dict[FileKey, trio.CancelScope] = {}  # the optional files that still wait for their turn
-        self._arrived: set[FileKey] = set()  # since the last time that nothing was in flight
-        self._attempts: dict[FileKey, _Attempts] = {}
+        self._yielding: dict[_File, trio.CancelScope] = {}  # the optional files that still wait for their turn
+        self._arrived: set[_File] = set()  # since the last time that nothing was in flight
+        self._attempts: dict[_File, _Attempts] = {}
         self._allowance: dict[Demand, float] = {}  # the bytes that may still be fetched for each kind of extra files
 
     async def run(self) -> None:
@@ -164,18 +170,18 @@ class Keeper:
     def progress(self, needs: Iterable[Need]) -> dict[Need, Progress]:
         """Return what is being done about missing files of the projects. Blocks, and may run in any thread."""
         unplanned = Progress.SKIPPED if self._state() == self._planned_state else Progress.PENDING
-        return {need: self._progress_of(need.key) or unplanned for need in needs}
+        return {need: self._progress_of(_File(need.key, need.h1)) or unplanned for need in needs}
 
-    def _progress_of(self, key: FileKey) -> Progress | None:
-        if self._review.forbids_download(key.module.path):
+    def _progress_of(self, file: _File) -> Progress | None:
+        if self._review.forbids_download(file.key.module.path):
             return Progress.WITHHELD
-        if key not in self._missing:
+        if file not in self._missing:
             return None
         if self.problem is not None:
             return Progress.SUSPENDED
-        if not self._privacy.may_ask_proxy(key.module.path):
+        if not self._privacy.may_ask_proxy(file.key.module.path):
             return Progress.PRIVATE
-        has_failed = key in self._attempts and key not in self._arrived
+        has_failed = file in self._attempts and file not in self._arrived
         return Progress.FAILED if has_failed or not self._was_online else Progress.FETCHING
 
     def _needs_plan(self) -> bool:
@@ -196,18 +202,18 @@ class Keeper:
         self._planned_wishes = wishes
         self._planned_state = state
         self._planned_withheld = self._privacy.withheld.version
-        unchanged = {key for key, item in self._missing.items() if item == before.get(key)}
-        self._attempts = {key: tried for key, tried in self._attempts.items() if key in unchanged}
+        unchanged = {file for file, item in self._missing.items() if item == before.get(file)}
+        self._attempts = {file: tried for file, tried in self._attempts.items() if file in unchanged}
 
     def _renew_queue(self) -> float:
         """Queue the files that are due, and return the earliest time of an attempt."""
         now = trio.current_time()
-        times = {key: self._attempts.get(key, _Attempts()).next_at for key in self._missing}
-        due = [key for key, at in times.items() if at <= now and key not in self._arrived]
+        times = {file: self._attempts.get(file, _Attempts()).next_at for file in self._missing}
+        due = [file for file, at in times.items() if at <= now and file not in self._arrived]
         problem = self._gate.problem(for_others=False) if due else None
-        self.problem = problem if any(self._missing[key].demand is Demand.OWN for key in due) else None
-        self._queue = deque(key for key in due if key not in self._in_flight and problem is None)
-        if any(self._missing[key].is_required for key in self._queue):
+        self.problem = problem if any(self._missing[file].demand is Demand.OWN for file in due) else None
+        self._queue = deque(file for file in due if file not in self._in_flight and problem is None)
+        if any(self._missing[file].is_required for file in self._queue):
             for scope in self._yielding.values():
                 scope.cancel()
         return min(times.values(), default=math.inf)
@@ -219,66 +225,71 @@ class Keeper:
             rivals = [other for other in self._in_flight.values() if other.is_required or not item.is_required]
             if len(rivals) >= self._limits.max_own_in_flight:
                 return
-            key = self._queue.popleft()
+            file = self._queue.popleft()
             if self._is_wanted(item, self._planned_wishes):
-                self._in_flight[key] = item
-                tasks.start_soon(self._download, tasks, key, self._planned_wishes)
+                self._in_flight[file] = item
+                tasks.start_soon(self._download, tasks, file, self._planned_wishes)
 
-    async def _download(self, tasks: Tasks, key: FileKey, wishes: object) -> None:
-        item = self._in_flight[key]
+    async def _download(self, tasks: Tasks, file: _File, wishes: object) -> None:
+        item = self._in_flight[file]
         try:
             with trio.CancelScope() as scope:
                 if not item.is_required:
-                    self._yielding[key] = scope
-                    await self._wait_for_base(key)
-                async with self._pacer.turn(unless=partial(self._needs_no_proxy, wishes, key)):
-                    await self._fetch_in_turn(key, item, wishes)
+                    self._yielding[file] = scope
+                    await self._wait_for_base(file)
+                async with self._pacer.turn(unless=partial(self._needs_no_proxy, wishes, file.key)):
+                    await self._fetch_in_turn(file, item, wishes)
         except StoreError:  # The disk check reports it.
             self._queue.clear()
         finally:
-            del self._in_flight[key]
+            del self._in_flight[file]
             self._download_ended.unpark_all()
-            self._yielding.pop(key, None)
+            self._yielding.pop(file, None)
         self._start_queued(tasks)
 
-    async def _wait_for_base(self, key: FileKey) -> None:
+    async def _wait_for_base(self, file: _File) -> None:
         """Let a module's earlier zips arrive first, so that only the changes have to be downloaded for this one."""
 
         def is_base_in_flight() -> bool:
-            earlier = takewhile(lambda other: other != key, self._in_flight)
-            return any(other.kind is FileKind.ZIP and other.module.path == key.module.path for other in earlier)
+            earlier = takewhile(lambda other: other != file, self._in_flight)
+            return any(
+                other.key.kind is FileKind.ZIP and other.key.module.path == file.key.module.path for other in earlier
+            )
 
-        if key.kind is FileKind.ZIP and is_base_in_flight():
+        if file.key.kind is FileKind.ZIP and is_base_in_flight():
             while is_base_in_flight():
                 await self._download_ended.park()
-            await self._fetcher.wait_committed({key.module.path})
+            await self._fetcher.wait_committed({file.key.module.path})
 
     def _is_wanted(self, item: _Missing, wishes: object) -> bool:
         """Return whether a download may start. If `wishes` is out of date, other files may be more urgent."""
         return self.problem is None and self._allowance.get(item.demand, math.inf) > 0 and self._wishes() == wishes
 
-    async def _review_attempts(self, missing: dict[FileKey, _Missing]) -> bool:
+    async def _review_attempts(self, missing: dict[_File, _Missing]) -> bool:
         """Reschedule the files for which a source may have appeared, and return whether there were any."""
         was_online, self._was_online = self._was_online, self._is_online()
         has_recovered = self._was_online and not was_online
         has_news = self._teammates.has_news() and self._gate.problem(for_others=False) is None
         if not has_recovered and not has_news:
             return False
-        temporary = {key: tried for key, tried in self._attempts.items() if tried.is_temporary and key in missing}
-        own = {key for key in temporary if missing[key].demand is Demand.OWN}
-        found: set[FileKey] = set()
+        temporary = {file: tried for file, tried in self._attempts.items() if tried.is_temporary and file in missing}
+        own = {file for file in temporary if missing[file].demand is Demand.OWN}
+        found: set[_File] = set()
         if has_recovered:
-            found = own | {key for key in temporary if self._privacy.may_ask_proxy(key.module.path)}
+            found = own | {file for file in temporary if self._privacy.may_ask_proxy(file.key.module.path)}
         if has_news:
             await self._gate.wait_for_builds()
             if self._teammates.has_returned():  # Its connection may still be too weak to answer `find_new`.
                 soon = trio.current_time() + self._backoff(self._limits.reread_interval).delay(1)
-                for key in own:
-                    self._attempts[key] = replace(temporary[key], count=1, next_at=min(soon, temporary[key].next_at))
-            failed = {key: missing[key].h1 for key, tried in temporary.items() if not tried.is_unlisted}
-            unlisted = [key for key, tried in self._attempts.items() if tried.is_unlisted]
-            found |= await self._teammates.find_new(failed, unlisted)
-        self._attempts = {key: tried for key, tried in self._attempts.items() if key not in found}
+                for file in own:
+                    self._attempts[file] = replace(
+                        temporary[file], count=1, next_at=min(soon, temporary[file].next_at)
+                    )
+            failed = [file for file, tried in temporary.items() if not tried.is_unlisted]
+            unlisted = [file.key for file, tried in self._attempts.items() if tried.is_unlisted]
+            names = await self._teammates.find_new(failed, unlisted)
+            found |= {file for file in self._attempts if file.key in names}
+        self._attempts = {file: tried for file, tried in self._attempts.items() if file not in found}
         return bool(found or own)
 
     def _backoff(self, longest: float) -> Backoff:
@@ -300,7 +311,7 @@ class Keeper:
         glances = sum(map(_is_glance, self._projects.known()))
         return self._wishes(), self._inventory.version, self._privacy.state, review, glances
 
-    def _find_missing(self) -> dict[FileKey, _Missing]:
+    def _find_missing(self) -> dict[_File, _Missing]:
         """Return the files to fetch: the most recent project first, and its metadata before its zips. Blocks.
 
         The files that an offline build reads come before all others. Zips that go.sum lists only for the tests of
@@ -330,12 +341,17 @@ class Keeper:
             required |= missing.keys() & project.build
             required |= (missing.keys() & project.fetched).difference(project.listed)
         in_order = sorted(missing, key=lambda need: (need not in required, need not in required and need.is_zip))
-        own = {need.key: _Missing(need.h1, need in required, missing[need]) for need in in_order}
+        plan = {_File(need.key, need.h1): _Missing(need in required, missing[need]) for need in in_order}
         for need in self._toolchains():
             decision = self._privacy.for_project((), need.path)
-            own.setdefault(need.key, _Missing("", True, decision, Demand.KEPT_FOR_TEAM))
-        extras = {key: item for key, item in self._find_missing_extras(kept).items() if key not in own}
-        return self._without_withheld(own | extras)
+            plan.setdefault(_File(need.key, ""), _Missing(True, decision, Demand.KEPT_FOR_TEAM))
+        names = {file.key for file in plan}
+        for file, item in self._find_missing_extras(kept).items():
+            # The checksum database allows only one content, whatever the go.sum of a branch says.
+            if file.key not in names or (file.h1 and not self._privacy.may_ask_sumdb(file.key.module.path)):
+                plan.setdefault(file, item)
+                names.add(file.key)
+        return self._without_withheld(plan)
 
     def _awaits_reading(self, project: KnownProject) -> bool:
         """Return whether some paths of a new project may be withheld only until its scripts have been read.
@@ -356,16 +372,16 @@ class Keeper:
             else:
                 yield project
 
-    def _without_withheld(self, missing: dict[FileKey, _Missing]) -> dict[FileKey, _Missing]:
+    def _without_withheld(self, missing: dict[_File, _Missing]) -> dict[_File, _Missing]:
         """Leave out the files of withheld paths, unless they can be linked. Blocks."""
-        self._review.update(key.module.path for key, item in missing.items() if item.demand is Demand.USED)
-        withheld = {key for key in missing if self._privacy.is_withheld(key.module.path)}
+        self._review.update(key.module.path for (key, _), item in missing.items() if item.demand is Demand.USED)
+        withheld = {key for key, _ in missing if self._privacy.is_withheld(key.module.path)}
         held = self._fetcher.local_files.filter_held(list(withheld)) if withheld else set()
-        self._review.review_routes(key.module.path for key in missing)
+        self._review.review_routes(key.module.path for key, _ in missing)
         return {
-            key: replace(item, is_withheld=self._review.forbids_download(key.module.path))
-            for key, item in missing.items()
-            if key in held or key not in withheld
+            file: replace(item, is_withheld=self._review.forbids_download(file.key.module.path))
+            for file, item in missing.items()
+            if file.key in held or file.key not in withheld
         }
 
     def _allowed(self, project: KnownProject, needs: Iterable[Need]) -> dict[Need, PrivacyDecision]:
@@ -379,9 +395,9 @@ class Keeper:
                 allowed[need] = decision
         return allowed
 
-    def _find_missing_extras(self, kept: dict[Need, KeptFile]) -> dict[FileKey, _Missing]:
+    def _find_missing_extras(self, kept: dict[Need, KeptFile]) -> dict[_File, _Missing]:
         """Return the extra files to fetch, and set the allowances. `kept` has the projects' files. Blocks."""
-        missing: dict[FileKey, _Missing] = {}
+        missing: dict[_File, _Missing] = {}
         allowance: dict[Demand, float] = {}
         kinds = {Demand.USED: self._extras.used(), Demand.REPOSITORY: self._extras.of_repositories()}
         for demand, needs in kinds.items():
@@ -402,7 +418,7 @@ class Keeper:
                 today = self._inventory.downloaded_since(extra, time.time() - _DAY)
                 allowance[demand] = min(allowance[demand], self._limits.max_daily_repository_bytes - today)
             for need in new if allowance[demand] > 0 else ():
-                missing.setdefault(need.key, _Missing(need.h1, False, decisions[need], demand))
+                missing.setdefault(_File(need.key, need.h1), _Missing(False, decisions[need], demand))
         self._allowance = allowance
         return missing
 
@@ -424,12 +440,12 @@ class Keeper:
         # Without a team, each used file was here once, so someone has deleted it.
         return set() if self._extras.used_files.is_sharing else set(needs)
 
-    async def _fetch_in_turn(self, key: FileKey, item: _Missing, wishes: object) -> None:
-        demand = item.demand
+    async def _fetch_in_turn(self, file: _File, item: _Missing, wishes: object) -> None:
+        key, demand = file.key, item.demand
         if not self._is_wanted(item, wishes):
             return
         problem = await self._gate.wait_turn(for_others=demand is Demand.KEPT_FOR_TEAM)
-        self._yielding.pop(key, None)
+        self._yielding.pop(file, None)
         await trio.lowlevel.checkpoint_if_cancelled()  # A file that has yielded must not count as attempted.
         if demand is Demand.OWN:
             self.problem = problem
@@ -443,21 +459,21 @@ class Keeper:
         is_withheld = self._privacy.is_withheld(key.module.path)
         request = FetchRequest(
             key,
-            item.h1 or None,
+            file.h1 or None,
             cached_only=is_withheld or item.is_withheld,
             purpose=FetchPurpose.BACKGROUND,
             privacy=privacy,
         )
         is_temporary = True
         is_unlisted = demand is Demand.REPOSITORY and self._teammates.is_unlisted(key)
-        count = self._attempts.get(key, _Attempts()).count + 1
+        count = self._attempts.get(file, _Attempts()).count + 1
         try:
             with request.applied():
                 if self._has_unknown_origin(request):
                     request = await self._fetcher.past_earlier_entries(request)
             with request.applied():
                 size = await self._fetch(request, may_copy=not (is_unlisted or is_withheld))
-            self._arrived.add(key)
+            self._arrived.add(file)
             if demand in self._allowance:
                 self._allowance[demand] -= size
             # If no source delivers an `.info` file, it is synthesized and not stored.
@@ -471,7 +487,7 @@ class Keeper:
             longest = self._limits.reread_interval if is_soon else self._limits.max_missing_delay
             is_urgent = is_temporary or item.is_required  # A mirror often has only what builds have read.
             delay = self._backoff(longest).delay(count) if is_urgent else longest
-            self._attempts[key] = _Attempts(count, trio.current_time() + delay, is_temporary, is_unlisted)
+            self._attempts[file] = _Attempts(count, trio.current_time() + delay, is_temporary, is_unlisted)
 
     def _has_unknown_origin(self, request: FetchRequest) -> bool:
         """Return whether the file is already on this machine, and may have come from the project's own proxy."""
@@ -491,7 +507,7 @@ class Keeper:
         is_here = local.is_held(key) and local.has_usable(key, h1)  # After a moved tag, it may have another hash.
         if may_copy and self._copier is not None and not is_here:
             if h1 and await self._copier.copy_own_private(key, h1):
-                return self._inventory.pinned_size(key, h1) or 0
+                return next((copy.size for copy in local.recorded(key) if copy.h1 == h1), 0)
             if key.kind is FileKind.ZIP:
                 await self._copier.copy_own_zip(key)
         if is_toolchain(key.module.path) and not await self._prover.expected_hashes(key):

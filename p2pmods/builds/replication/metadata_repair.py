@@ -87,7 +87,7 @@ class MetadataRepair:
             if not online:
                 continue
             review = time.time() // self._limits.reread_interval
-            current = online, review, store.pinned.changes, store.generation, store.vanished.names()
+            current = online, review, store.revision, store.vanished.names()
             with suppress(StoreError):  # The disk check reports it.
                 if current != state and trio.current_time() >= self._next_round_at:
                     await self._gate.wait_for_builds()
@@ -114,12 +114,10 @@ class MetadataRepair:
         """Return the vanished zips, the teams' private files, the undated copies, and the CPU time taken. Blocks."""
         store, started = self._store, time.thread_time()
         is_shared = cache(lambda path: any(mesh.policy.is_team_module(path) for mesh in teams))
-        shared = [file for file in store.pinned.all_files() if is_shared(file.key.module.path)]
-        for path in filter(is_shared, store.counts.unproven_by_path()):
-            shared += store.file_rows.signed(path)
+        shared = store.received_files(is_shared)
         shared.sort(key=lambda file: file.source.at, reverse=True)
         files = [need for need in map(Need, store.vanished.names()) if store.has(need.key)]
-        files += [Need(str(file.key), file.h1) for file in shared if file.h1 and file.source.kind.is_untrusted]
+        files += [Need(str(file.key), file.h1) for file in shared if file.h1]
         undated = (file.key for file in store.file_rows.undated_copies())
         files += [Need(str(key)) for key in undated if not is_pseudo_version(key.module.version)]
         return dict.fromkeys(files), time.thread_time() - started
@@ -146,7 +144,7 @@ class MetadataRepair:
             is_witnessed = any(has_witness(store, policy, key, need.h1) for policy in policies)
             if has_info and (is_witnessed or store.signed_h1(key) == need.h1):
                 return True
-            return store.has_several_contents(key.module)  # A teammate's metadata may describe the other one.
+            return store.kept.has_several_contents(key.module)  # A teammate's metadata may describe the other one.
 
         return await trio.to_thread.run_sync(is_complete)
 

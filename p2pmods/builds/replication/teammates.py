@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.go.gomod.module import FileKey
-from p2pmods.mesh.transfer.by_hash import requests_for
+from p2pmods.mesh.transfer.by_hash import requests_for, with_distinct_names
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping, Sequence
+    from collections.abc import Callable, Collection, Sequence
 
     from p2pmods.mesh.mesh import Mesh
 
@@ -34,7 +34,7 @@ class Teammates:
         teams = [mesh for mesh in self._meshes() if mesh.policy.is_team_module(key.module.path)]
         return bool(teams) and not any(mesh.holders.likely(key.module) for mesh in teams)
 
-    async def find_new(self, failed: Mapping[FileKey, str], unlisted: Collection[FileKey]) -> set[FileKey]:
+    async def find_new(self, failed: Collection[tuple[FileKey, str]], unlisted: Collection[FileKey]) -> set[FileKey]:
         """Return the files that may have become available since the last call.
 
         `failed` has the hashes of files that a search has missed, and only teammates that have returned are asked
@@ -47,9 +47,10 @@ class Teammates:
         found = set[FileKey]()
         for mesh, nodes in self._suppliers.items():
             if returned := nodes.difference(before.get(mesh, ())):
-                hashes = {key: h1 for key, h1 in failed.items() if mesh.policy.may_ask(key.module.path)}
-                found.update(key for key, h1 in hashes.items() if not h1)
-                found.update(await mesh.by_hash.locate(requests_for(hashes), returned))
+                allowed = [(key, h1) for key, h1 in failed if mesh.policy.may_ask(key.module.path)]
+                found.update(key for key, h1 in allowed if not h1)
+                for hashes in with_distinct_names(allowed):
+                    found.update(await mesh.by_hash.locate(requests_for(hashes), returned))
         for key in unlisted:
             await trio.lowlevel.checkpoint()
             if not self.is_unlisted(key):

@@ -6,6 +6,7 @@ Peers search their store and Go's module cache on request, so the file does not 
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -16,6 +17,7 @@ from p2pmods.base.concurrency.race import DEFAULT_HEAD_START, Attempt, NoResult,
 from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.base.errors import MalformedData, PeerError
 from p2pmods.go.gomod.h1 import h1_digest
+from p2pmods.go.gomod.module import FileKey
 from p2pmods.mesh.links.clearance import ask_about_cleared
 from p2pmods.mesh.messages import FindFor
 from p2pmods.mesh.transfer.piece_client import retry_while_busy
@@ -27,7 +29,6 @@ from p2pmods.protocol.transfer.messages import KINDS, MAX_QUERIED_FILES, FileHea
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
-    from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.links.response import PeerResponse
     from p2pmods.mesh.membership.bans import PeerBans
     from p2pmods.mesh.search.holders import Holders
@@ -218,6 +219,16 @@ def requests_for(hashes: Mapping[FileKey, str]) -> list[GetByHash]:
         for key, h1 in hashes.items()
         if (digest := h1_digest(h1)) is not None
     ]
+
+
+def with_distinct_names(contents: Iterable[tuple[FileKey, str]]) -> list[dict[FileKey, str]]:
+    """Split names and hashes into arguments for `requests_for`. After a moved tag, one name has several hashes."""
+    batches: defaultdict[int, dict[FileKey, str]] = defaultdict(dict)
+    seen = Counter[FileKey]()
+    for key, h1 in dict.fromkeys(contents):
+        batches[seen[key]][key] = h1
+        seen[key] += 1
+    return list(batches.values())
 
 
 def _discard(response: PeerResponse) -> None:

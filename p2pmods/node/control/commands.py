@@ -15,7 +15,7 @@ from p2pmods.base.errors import UserError, printable
 from p2pmods.builds.buildcache.report import build_cache_status, who_compiled
 from p2pmods.builds.projects.known.registry import BuildSettings
 from p2pmods.builds.projects.reports import used_by, users_of
-from p2pmods.builds.projects.requirements.needs import Needs
+from p2pmods.builds.projects.requirements.needs import reported_needs
 from p2pmods.config.policy.marks import MarkState
 from p2pmods.config.state.joined_swarms import PrivateSwarm
 from p2pmods.config.values.machine_labels import MAX_NAME_LENGTH
@@ -195,11 +195,13 @@ async def _edit_projects(node: CommandTarget, request: ControlRequest) -> object
             private = node.commands.privacy.with_lasting_order(private)
     settings = BuildSettings(private, body.toolchain())
     sums = await body.go_sum() or GoSum({})
-    needs = await trio.to_thread.run_sync(Needs.of, sums, await body.modules("selected", default=[]))
+    mode = body.build_mode()
+    selected = await body.modules("selected", default=[])
+    needs = await node.commands.in_project_thread(partial(reported_needs, directory, mode, sums, selected))
     if node.commands.privacy is not None and settings.private:
         await trio.to_thread.run_sync(node.commands.privacy.remember, settings.private)
     record = partial(projects.add, is_local=body.flag("local")) if action == "add" else projects.use
-    await node.commands.in_project_thread(partial(record, directory, settings, needs, body.build_mode()))
+    await node.commands.in_project_thread(partial(record, directory, settings, needs, mode))
     return {"project": directory}
 
 
@@ -239,7 +241,7 @@ async def _remove(node: CommandTarget, request: ControlRequest) -> RemovalReport
     for module in await request.body.modules():
         states = {mark.state for mark in node.commands.store.marks(module)}
         is_known = MarkState.DENIED in states or await trio.to_thread.run_sync(local_files.has_version, module)
-        has_files = await trio.to_thread.run_sync(local_files.has_in_data_directory, module)
+        has_files = await trio.to_thread.run_sync(node.commands.store.kept.has_any_file, module)
         if has_files or (is_known and MarkState.REMOVED not in states):
             await trio.to_thread.run_sync(node.commands.store.remove, module)
             report["removed"].append(str(module))

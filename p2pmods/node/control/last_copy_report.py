@@ -32,7 +32,7 @@ def last_copy_report(commands: StoreCommands, team: str | None) -> LastCopiesRep
     needed = {(need.name, need.h1) for need in last_copies.needed()}
     contents: dict[ModuleVersion, set[str]] = {}
     for need in zips:
-        kept = store.kept_hashes(need.key)
+        kept = store.kept.hashes(need.key)
         # The need for a public zip may have no hash.
         contents.setdefault(need.key.module, set()).update(kept & {need.h1} or kept)
     sections: defaultdict[int, list[str]] = defaultdict(list)
@@ -51,7 +51,7 @@ def last_copy_report(commands: StoreCommands, team: str | None) -> LastCopiesRep
 def _mod_hash(store: Store, module: ModuleVersion, zip_h1: str, needed: Container[tuple[str, str]]) -> str | None:
     """Return the hash of the kept go.mod that belongs to a zip. A moved tag may have changed that file too."""
     key = FileKey(module, FileKind.MOD)
-    kept = store.kept_hashes(key)
+    kept = store.kept.hashes(key)
     if len(kept) > 1:
         kept = kept & _mod_hashes_from_zip(store, module, zip_h1) or kept
     wanted = {h1 for h1 in kept if (str(key), h1) in needed}
@@ -60,7 +60,7 @@ def _mod_hash(store: Store, module: ModuleVersion, zip_h1: str, needed: Containe
 
 def _mod_hashes_from_zip(store: Store, module: ModuleVersion, zip_h1: str) -> set[str]:
     """Return the hashes that the go.mod of a zip may have. Git may change its line endings in an archive."""
-    for file in store.kept_copies(FileKey(module, FileKind.ZIP), zip_h1):
+    for file in store.kept.copies(FileKey(module, FileKind.ZIP), zip_h1):
         if not store.find_damaged([file]):
             with suppress(OSError):  # The export reports an unreadable zip.
                 text = read_go_mod(module, open_for_reading(file.path)) or f"module {module.path}\n".encode()

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from p2pmods.base.errors import StoreError
-from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node.control.store_reports import status_report
 
 if TYPE_CHECKING:
@@ -21,6 +20,7 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.status import StatusReport
     from p2pmods.builds.projects.reports import ProjectReports
     from p2pmods.config.privacy.privacy import Privacy
+    from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.proxy.fetch.cache_contents import LocalFiles
     from p2pmods.sources.upstream.goproxy_list import Upstream
     from p2pmods.store.store import Store
@@ -138,25 +138,17 @@ class StoreCommands:
             return None
 
     def verify(self, modules: Sequence[ModuleVersion] | None) -> Iterator[tuple[int, list[DamagedFile]]]:
-        """Read back the stored and pinned files of `modules`, or of all modules if it is None, one batch at a time.
+        """Read back the files of `modules`, or of all modules if it is None, one batch at a time.
 
         Each step blocks, and yields the number of files read and the damaged ones. Raises StoreError.
         """
-        for page in self._own_files(modules):
+        for page in self.store.kept.pages_to_verify(modules):
             for files in _batches(page, self.store.limits.verify_batch_bytes):
                 bad = self.store.find_damaged(files)
                 yield (
                     len(files),
                     [{"module": str(key.module), "file": key.kind.value, "reason": bad[key]} for key in bad],
                 )
-
-    def _own_files(self, modules: Sequence[ModuleVersion] | None) -> Iterator[list[StoredFile]]:
-        if modules is None:
-            yield from self.store.pages()
-            yield from ([file] for file in self.store.pinned.all_rows())
-        for module in modules or ():
-            found = (file for kind in FileKind for file in self.store.rows_for(FileKey(module, kind)))
-            yield [file for file in found if not file.in_module_cache] + self.store.pinned.rows_for(module)
 
 
 def _batches(files: list[StoredFile], max_bytes: int) -> Iterator[list[StoredFile]]:

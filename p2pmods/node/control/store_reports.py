@@ -51,8 +51,7 @@ def status_report(
     the result of `Store.zip_counts`. Both are None while they are unknown.
     """
     stored_zips, module_cache_zips = zips or (None, None)
-    total_bytes = statistics.bytes + statistics.pinned_bytes
-    over = limit is not None and is_above_high_water(total_bytes - statistics.linked_bytes, limit)
+    over = limit is not None and is_above_high_water(statistics.unshared_bytes, limit)
     return {
         "node_id": None,
         "name": None,
@@ -64,7 +63,7 @@ def status_report(
             "modules": statistics.modules,
             "zips": stored_zips,
             "files": statistics.files,
-            "bytes": total_bytes,
+            "bytes": statistics.total_bytes,
             "linked": statistics.linked_bytes,
             "unproven": unproven,
             "private": None,
@@ -122,7 +121,9 @@ def why_report(
     files = [_file(store, stored) for kind in FileKind for stored in store.indexed_copies(FileKey(module, kind))[:1]]
     pinned: list[PinnedFileReport] = [
         {"name": file.key.kind.value, "size": file.size, "h1": file.h1, "source": source_report(file.source)}
-        for file in store.pinned.files_for(module)
+        for kind in FileKind
+        for file in store.kept.copies(FileKey(module, kind))
+        if file.is_pinned
     ]
     refusals: list[RefusalReport] = [
         {"name": r.key.kind.value, "source": source_report(r.source), "reason": r.reason}
@@ -152,30 +153,19 @@ def why_report(
 
 def held_report(store: Store, text: str, is_private: Callable[[str], bool]) -> SearchReport:
     """Return the cached versions whose PATH@VERSION contains `text`, or the newest if it is empty. Blocks."""
-    count, rows = store.file_rows.search(text, MAX_LISTED)
-    pinned: dict[tuple[str, str], list[StoredFile]] = {}
-    only_pinned: set[ModuleVersion] = set()
-    for file in store.pinned.all_files():
-        module = file.key.module
-        if text.lower() in str(module).lower():
-            pinned.setdefault((module.path, module.version), []).append(file)
-            if not any(store.rows_for(FileKey(module, kind)) for kind in FileKind):
-                only_pinned.add(module)
-    rows += [(module.path, module.version, 0, False, False) for module in sorted(only_pinned)]
-    modules: list[CachedVersion] = []
-    for path, version, size, proven, has_zip in rows[:MAX_LISTED]:
-        files = pinned.get((path, version), [])  # The store has only the `.info` of a teammate's unsigned version.
-        modules.append(
-            {
-                "module": path,
-                "version": version,
-                "bytes": max([size, *(file.size for file in files)]),
-                "proven": proven,
-                "zip": has_zip or any(file.key.kind is FileKind.ZIP for file in files),
-                "private": is_private(path),
-            }
-        )
-    return {"count": count + len(only_pinned), "modules": modules}
+    count, rows = store.kept.search(text, MAX_LISTED)
+    modules: list[CachedVersion] = [
+        {
+            "module": path,
+            "version": version,
+            "bytes": size,
+            "proven": proven,
+            "zip": has_zip,
+            "private": is_private(path),
+        }
+        for path, version, size, proven, has_zip in rows
+    ]
+    return {"count": count, "modules": modules}
 
 
 def private_files(
@@ -188,7 +178,7 @@ def private_files(
     sizes: dict[FileKey, int] = {}
     if module_cache is not None:
         sizes |= module_cache.sizes(lambda path: team_for(path) is not None)
-    sizes |= {file.key: file.size for file in store.kept_files() if team_for(file.key.module.path)}
+    sizes |= {file.key: file.size for file in store.kept.all() if team_for(file.key.module.path)}
     return [
         {
             "module": key.module.path,

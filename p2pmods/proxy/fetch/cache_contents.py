@@ -16,8 +16,6 @@ from p2pmods.base.errors import StoreError
 from p2pmods.config.policy.marks import VersionRefused
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import is_toolchain
-from p2pmods.store.datadir.layout import Layout
-from p2pmods.store.files.quarantine import quarantined_files
 from p2pmods.store.trust.evidence import SourceKind
 from p2pmods.store.types import StoredFile, Usage
 
@@ -70,17 +68,11 @@ class LocalFiles:
         """Return whether any file of the version has `copies`."""
         return any(copy for kind in FileKind for copy in self.copies(FileKey(module, kind)))
 
-    def has_in_data_directory(self, module: ModuleVersion) -> bool:
-        """Return whether a file of the version is stored, pinned or quarantined, even if it is refused. Blocks."""
-        layout = Layout(self._store.data)
-        is_stored = any(layout.file(FileKey(module, kind)).exists() for kind in FileKind)
-        return is_stored or bool(self._store.pinned.files_for(module) or quarantined_files(layout, module))
-
     def has_usable(self, key: FileKey, h1: str | None = None) -> bool:
         """Return whether the file is not refused and has `copies`, of which one must have the hash `h1` if given."""
         if self.refusal(key) is None:
             with suppress(StoreError):
-                return self._is_pinned(key, h1) or any(h1 in (None, copy.h1) for copy in self.copies(key))
+                return self._is_kept(key, h1) or any(h1 in (None, copy.h1) for copy in self.copies(key))
         return False
 
     def kinds_by_version(self, path: str) -> dict[str, set[FileKind]]:
@@ -88,13 +80,8 @@ class LocalFiles:
 
         Refused versions are left out. So are pinned files that only a client with a go.sum hash can get.
         """
-        found: dict[str, set[FileKind]] = {}
-        for file in self._store.pinned.files_of_path(path):  # These come first, because they may move into the store.
-            if file.h1 == self._store.signed_h1(file.key):
-                found.setdefault(file.key.module.version, set()).add(file.key.kind)
-        distrusted = {key.module.version for key in self._store.distrusted(path)}
-        stored = (held for held in self._store.versions(path) if held.version not in distrusted)
-        for held in (*stored, *self._module_cache_versions(path)):
+        found = self._store.trusted_kinds(path)
+        for held in self._module_cache_versions(path):
             found.setdefault(held.version, set()).update(kind for kind in FileKind if getattr(held, kind.value))
         return {
             version: kinds for version, kinds in found.items() if not self._store.marks(ModuleVersion(path, version))
@@ -113,23 +100,12 @@ class LocalFiles:
         has_zip = any(FileKind.ZIP in held for held in own.values())
         return {version: held for version, held in own.items() if held} if has_zip else kinds
 
-    def pinned_by_builds(self, path: str) -> set[str]:
-        """Return the versions of the module `path` that have a pinned file that a local build requested. Blocks."""
-        pinned = self._store.pinned
-        return {file.key.module.version for file in pinned.files_of_path(path) if not pinned.is_expendable(file.path)}
-
-    def signed_copy(self, key: FileKey) -> StoredFile | None:
-        """Return the pinned file whose hash a trusted manifest lists. This does not count as its use. Blocks."""
-        h1 = self._store.signed_h1(key)
-        return None if h1 is None or self.refusal(key) else self._store.pinned.find(key, h1)
-
     def refused_versions(self, path: str) -> set[str]:
         """Return the versions of the module `path` that this machine has or had, but may not use. Blocks."""
         if not self._store.policy.covers(path):
             return set()
-        cached = (*self._store.versions(path), *self._module_cache_versions(path))
-        versions = {*self._store.policy.versions(path), *(held.version for held in cached)}
-        versions.update(file.key.module.version for file in self._store.pinned.files_of_path(path))
+        versions = {*self._store.policy.versions(path), *self._store.kept.versions(path)}
+        versions.update(held.version for held in self._module_cache_versions(path))
         return {version for version in versions if self.refusal(ModuleVersion(path, version))}
 
     def _module_cache_versions(self, path: str) -> list[CachedVersion]:
@@ -144,26 +120,32 @@ class LocalFiles:
     ) -> set[FileKey]:
         """Return those of `keys` for which `is_held` is true, with one query. Blocks.
 
-        `listed_h1` returns a file's hash in the client's go.sum. Without it, any pinned copy counts.
+        `listed_h1` returns a file's hash in the client's go.sum, and unverified content with another hash does not
+        count. Without it, any content counts.
         """
-        held, listed_h1 = self._store.filter_stored(keys), listed_h1 or self._pinned_h1
-        return held | {key for key in keys if key not in held and self._is_outside_store(key, listed_h1(key))}
+        if listed_h1 is None:
+            held = self._store.filter_kept(keys)
+            return held | {key for key in keys if key not in held and self._is_outside_store(key, None)}
+        held = self._store.filter_stored(keys)
+        held |= {key for key in keys if key not in held and self._is_outside_store(key, listed_h1(key))}
+        verified = self._store.file_rows.verified_sizes([str(key) for key in held])
+        return {key for key in held if str(key) in verified or self._may_have_hash(key, listed_h1(key))}
 
-    def _pinned_h1(self, key: FileKey) -> str | None:
-        return next((file.h1 for file in self._store.pinned.copies_of(key)), None)
+    def _may_have_hash(self, key: FileKey, h1: str | None) -> bool:
+        """Return false if only other contents of the file are known, as after a moved tag."""
+        if h1 is None or key.kind is FileKind.INFO or self._is_kept(key, h1):
+            return True
+        known = {copy.h1 for copy in self.copies(key) if copy.h1}
+        return not known or h1 in known
 
     def _is_outside_store(self, key: FileKey, h1: str | None) -> bool:
-        if self.refusal(key) is not None:
-            return False
-        # A stored file whose signers are no longer trusted is served like a pinned one.
-        is_stored = h1 is not None and (row := self._store.file_rows.get(key)) is not None and row.h1 == h1
-        return is_stored or self._is_in_module_cache(key) or self._is_pinned(key, h1)
+        return self.refusal(key) is None and (self._is_in_module_cache(key) or self._is_kept(key, h1))
 
     def _is_in_module_cache(self, key: FileKey) -> bool:
         return self.module_cache is not None and self.module_cache.find(key) is not None
 
-    def _is_pinned(self, key: FileKey, h1: str | None) -> bool:
-        return h1 is not None and self._store.pinned.has(key, h1)
+    def _is_kept(self, key: FileKey, h1: str | None) -> bool:
+        return h1 is not None and self._store.kept.has(key, h1)
 
     def complete_versions(self, path: str) -> list[str]:
         """Return the versions whose `required_kinds` are all cached. Blocks.

@@ -262,7 +262,7 @@ class Fetcher:
         with suppress(StoreError):
             row = self._store.file_rows.get(result.key)
             if row is not None and row.source.kind is SourceKind.MODULE_CACHE:
-                return len(self._store.kept_hashes(row.key)) > 1 and self._store.signed_h1(row.key) is None
+                return len(self._store.kept.hashes(row.key)) > 1 and self._store.signed_h1(row.key) is None
         return False
 
     async def _fetch_current(self, key: FileKey) -> FetchResult:

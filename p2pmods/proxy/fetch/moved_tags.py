@@ -146,7 +146,7 @@ class MovedTagCheck:
         """Return an Origin for which `files` need no comparison, or {} if there is none."""
         if (origin := self._compared.get(_identity(files))) is not None:
             return origin
-        if self._sources.store.has_several_contents(module):  # The `.info` file may describe the other content.
+        if self._sources.store.kept.has_several_contents(module):  # The `.info` file may describe the other content.
             return {}
         key = FileKey(module, FileKind.INFO)
         with suppress(FetchFailed, MalformedData):

@@ -271,7 +271,8 @@ class Search:
                 # teammate's `.info` file, so that `go` does not wait for a Git host that may be down. Without one,
                 # only that host knows the commit time of a tag, which `go get -u` needs.
                 mod = FileKey(key.module, FileKind.MOD)
-                if self._sources.store.pinned.has(mod, h1) or await fetch(replace(self.request, key=mod)):
+                has_copy = any(file.is_pinned for file in self._sources.store.kept.copies(mod, h1))
+                if has_copy or await fetch(replace(self.request, key=mod)):
                     found = await private_modules.copy_info(mesh, key.module)
                     if found is None and is_pseudo_version(key.module.version):
                         found = synthesized_info(key)

@@ -292,7 +292,7 @@ class VersionLists:
         if version is None:
             return None
         key = FileKey(ModuleVersion(parent, version), FileKind.ZIP)
-        if (copy := await trio.to_thread.run_sync(self._local_files.signed_copy, key)) is not None:
+        if (copy := await trio.to_thread.run_sync(self._store.signed_copy, key)) is not None:
             with suppress(StoreChanged):  # The request of `go` for this zip moves it into the store.
                 return await trio.to_thread.run_sync(_has_directory, self._ingester.from_store(copy), path)
         try:
@@ -686,7 +686,7 @@ class VersionLists:
         """
         kinds = self._local_files.listed_kinds(path)
         readable = {*(remote or ()), *(version for version, cached in kinds.items() if listed_kind(path) in cached)}
-        available = readable | self._local_files.pinned_by_builds(path)
+        available = readable | self._store.kept.versions_by_hash(path, only_requested=True)
         seen = {*available, *kinds, *self._highest_listed(path)}
         if remote is not None and (saved := self._history.load(path, LIST)) is not None:
             seen.update(listed_versions(saved))

@@ -44,7 +44,7 @@ class Deduplicator:
         self._checks_left: dict[FileKey, int] = {}
         self._sweep_at = -math.inf
         self._vanished = store.vanished.names()
-        for event in (store.file_rows.on_change, store.pinned.on_change, store.on_read, store.linked.on_unlinked):
+        for event in (store.kept.on_change, store.on_read, store.linked.on_unlinked):
             event.append(self._watch)
 
     def sweep_soon(self) -> None:

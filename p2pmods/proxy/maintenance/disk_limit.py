@@ -110,7 +110,7 @@ class DiskLimiter:
 
     def _unshared_bytes(self) -> int:
         statistics = self._store.counts.statistics()
-        return statistics.bytes + statistics.pinned_bytes - statistics.linked_bytes
+        return statistics.unshared_bytes
 
     async def room(self) -> float:
         """Return the bytes that the store can gain before eviction begins. Raises StoreError."""

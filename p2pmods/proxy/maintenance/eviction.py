@@ -6,7 +6,6 @@ that it chooses are confirmed. It chooses again until all of those are.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import structlog
@@ -16,6 +15,7 @@ from p2pmods.base.concurrency.supervision import stop_if_cancelled
 from p2pmods.base.errors import StoreError
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.store.deletion_rule import Backup, Candidate, Demand, Worth, choose_deletions
+from p2pmods.store.evictable import EvictableFile, evictable_files
 from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from p2pmods.store.deletion_rule import Interest, Shortage
     from p2pmods.store.store import Store
-    from p2pmods.store.types import StoredFile, StoredZip
+    from p2pmods.store.types import StoredFile
 
     # Returns those of some files, each with its hash, that one kind of backup has now.
     Confirm = Callable[[Sequence[tuple[FileKey, str]]], Awaitable[Collection[tuple[FileKey, str]]]]
@@ -39,24 +39,11 @@ _REASONS: Final = {
 log = structlog.get_logger()
 
 
-def evictable_zips(store: Store) -> list[StoredZip]:
-    """Return the zips in the store, except published ones. Blocks."""
-    with suppress(StoreError):  # The disk may be full. `Store.evict` spares a zip whose request is unsaved.
-        store.traffic.flush()
-    page, after = store.zips_page(None)
-    found = page
-    while after is not None:
-        stop_if_cancelled()
-        page, after = store.zips_page(after)
-        found += page
-    return found
-
-
 class Eviction:
     """One round of deletions. Creating it blocks, and all methods raise StoreError.
 
-    `files` has the stored zips and the pinned files, each with its row, except hard links, which would free nothing.
-    The caller may adjust or remove some before it calls `choose`. `interest` blocks.
+    `files` has the `evictable_files`, each with its row. The caller may adjust or remove some before it calls
+    `choose`. `interest` blocks.
     """
 
     def __init__(
@@ -66,36 +53,28 @@ class Eviction:
         self._store = store
         self._interest = interest
         self._backups = backups
-        self._zips: dict[Candidate, StoredZip] = {}
+        self._listed: dict[Candidate, EvictableFile] = {}
         self._confirmed = set[Candidate]()
         self._uploads = store.bucket_queue.upload_states() if has_bucket else {}
-        zips, pinned = evictable_zips(store), store.pinned.all_files()
-        store.linked.count()
+        listed = evictable_files(store)
         current = interest()  # It is read last, so that it covers every listed file.
-        for entry in zips:
+        for entry in listed:
             stop_if_cancelled()
-            row = store.file_rows.get(entry.key, is_scan=True)
-            if row is not None and not store.linked.includes(row):
-                file = self._add(row, entry.last_used, current, has_stray_copy=entry.in_module_cache)
-                self._zips[file] = entry
-        for row in pinned:
-            if not store.linked.includes(row):
-                self._add(row, store.pinned.last_used(row), current)
+            self._listed[self._add(entry, current)] = entry
 
-    def _add(
-        self, row: StoredFile, last_used: float, interest: Interest, *, has_stray_copy: bool = False
-    ) -> Candidate:
+    def _add(self, entry: EvictableFile, interest: Interest) -> Candidate:
+        row = entry.row
         name, h1 = str(row.key), row.h1 or ""
         file = Candidate(
             key=row.key,
             h1=h1,
             size=row.size,
-            last_used=last_used,
+            last_used=entry.last_used,
             worth=interest.worth(name),
-            has_stray_copy=has_stray_copy,
+            has_stray_copy=entry.has_stray_copy,
         )
         is_copy = row.source.kind in (SourceKind.PEER, SourceKind.MODULE_CACHE)
-        if not row.proven and (is_copy or self._store.pinned.has_unknown_source(row)):
+        if not row.proven and (is_copy or entry.has_unknown_source):
             file.worth = max(file.worth, Worth.MOVED_ON)  # It may be older than the record of last needs.
         file.demand = interest.demand.get(name, Demand.NONE)
         file.is_queued = self._uploads.get((name, h1)) is False
@@ -171,6 +150,4 @@ class Eviction:
     def _delete(self, file: Candidate, reason: str) -> int:
         if self._store.linked.includes(self.files[file]):  # It was linked after it was chosen.
             return 0
-        if file in self._zips:
-            return self._store.evict(self._zips[file], reason)
-        return self._store.evict_pinned(self.files[file], reason, last_used=file.last_used)
+        return self._listed[file].evict(reason)

@@ -75,7 +75,7 @@ class UpstreamProbes:
         """Return whether the zip is public or came from the present proxies. Its private pattern may be long gone."""
         proxies = [step.redacted for step in upstream.steps]
         with suppress(StoreError):
-            copies = (*self._store.rows_for(key, is_scan=True), *self._store.pinned.files_for(key.module))
+            copies = self._store.recorded_copies(key, is_scan=True)
             return any(copy.proven or copy.source.id in proxies for copy in copies)
         return False
 

@@ -234,16 +234,13 @@ class FileUploader:
         return signed if signed is not None and self._signers.accepts(signed) else None
 
     async def _local_files(self, module: ModuleVersion) -> list[StoredFile]:
-        """Return the version's `.mod` files and then its zips, with the intact pinned ones if it is private."""
-        files = self._copies(module)
-        if not self._privacy.counts_as_public(module.path):
-            files += await trio.to_thread.run_sync(self._pinned_files, module)
-        return sorted(files, key=lambda file: file.key.kind is FileKind.ZIP)
-
-    def _pinned_files(self, module: ModuleVersion) -> list[StoredFile]:
-        pinned = self._store.pinned
-        found = (pinned.find(file.key, file.h1) for file in pinned.files_for(module) if file.h1 is not None)
-        return [file for file in found if file is not None]
+        """Return the version's `.mod` files and then its zips, with every content if it is private."""
+        if self._privacy.counts_as_public(module.path):
+            return self._copies(module)
+        files = []
+        for kind in (FileKind.MOD, FileKind.ZIP):
+            files += await trio.to_thread.run_sync(self._store.readable_copies, FileKey(module, kind))
+        return [file for file in files if file.h1 is not None]
 
     def _copies(self, module: ModuleVersion) -> list[StoredFile]:
         keys = (FileKey(module, FileKind.MOD), FileKey(module, FileKind.ZIP))

@@ -106,8 +106,7 @@ class BucketWriter:
     async def run(self) -> None:
         """Upload until canceled."""
         with (
-            self._store.file_rows.on_change.subscribed(self._on_rows_changed),
-            self._store.pinned.on_change.subscribed(self._on_rows_changed),
+            self._store.kept.on_change.subscribed(self._on_rows_changed),
             self._store.manifests.on_saved.subscribed(self._on_manifest_saved),
             self._store.copied_manifests.on_saved.subscribed(self._on_manifest_saved),
         ):

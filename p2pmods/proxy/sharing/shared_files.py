@@ -32,7 +32,6 @@ from p2pmods.protocol.wire.sumdb_messages import AskRecord, RecordBundle
 from p2pmods.proxy.fetch.cache_contents import listed_kind
 from p2pmods.proxy.fetch.peers.unsigned_versions import (
     copied_hashes,
-    copied_versions,
     is_in_manifest,
     unwitnessed_hashes,
     was_received,
@@ -248,7 +247,8 @@ class SharedFiles:
         cached = (version for version, kinds in self._local_files.listed_kinds(path).items() if kind in kinds)
         if self._policy.is_team_module(path):  # The requester checks the evidence for each version.
             in_bucket = [] if self._bucket is None else trio.from_thread.run(self._bucket.versions, path)
-            return sort_versions({*cached, *in_bucket, *copied_versions(self._store, path)})[-MAX_LISTED_VERSIONS:]
+            copied = self._store.kept.versions_by_hash(path)
+            return sort_versions({*cached, *in_bucket, *copied})[-MAX_LISTED_VERSIONS:]
         highest = sort_versions(cached)[-MAX_LISTED_VERSIONS:]
         return [version for version in highest if self._may_upload(FileKey(ModuleVersion(path, version), kind))]
 

@@ -38,7 +38,7 @@ def read_inventory(data: Path) -> Inventory:
     evidence = 0
     with suppress(OSError):
         evidence = sum(1 for _ in layout.evidence.iterdir())
-    with suppress(sqlite3.Error), closing(_open_index(layout)) as index:
+    with suppress(sqlite3.Error, OSError), closing(_open_index(layout)) as index:
         modules, size = index.execute(
             "SELECT COALESCE(SUM(kind = 'zip'), 0), COALESCE(SUM(size), 0) FROM files WHERE place = 0"
         ).fetchone()
@@ -46,6 +46,10 @@ def read_inventory(data: Path) -> Inventory:
             "SELECT DISTINCT path || '@' || version FROM files WHERE place = 0 AND kind = 'zip'"
             """ AND instr(evidence, '"published"') ORDER BY 1"""
         ).fetchall()
+        for path in layout.pinned.glob("*"):
+            with suppress(OSError):  # A running node may have deleted it.
+                size += path.lstat().st_size
+                modules += path.suffix == ".zip"
         return Inventory(modules, size, tuple(name for (name,) in published), evidence)
     return Inventory(None, 0, (), evidence)
 

@@ -11,8 +11,9 @@ import trio
 from p2pmods.builds.projects import follower
 from p2pmods.builds.projects.known.registry import BuildSettings, Projects
 from p2pmods.builds.projects.limits import ProjectLimits
-from p2pmods.builds.projects.requirements.needs import Needs, needs_of
+from p2pmods.builds.projects.requirements.needs import Needs, needs_of, reported_needs
 from p2pmods.go.gocmd.build_mode import BuildMode
+from p2pmods.go.gomod.h1 import GoSum
 from simulations.virtual.git_repos import git
 from tests.builds.projects.desk import contents, module
 from tests.builds.projects.samples import write_files
@@ -202,3 +203,15 @@ async def test_stuck_directories_do_not_stop_the_others_and_recover(desk, monkey
     finally:
         release.set()
     await wait_until(has_recovered)
+
+
+@pytest.mark.parametrize(
+    "files",
+    [{}, {"go.work": "go 1.21\nuse .\n"}, {"vendor/modules.txt": "# example.org/lib v1.1.0\n## explicit\n"}],
+    ids=["module", "workspace", "vendored"],
+)
+async def test_a_command_records_the_same_needs_as_the_follower(desk, files):
+    desk.start(module(1) | files)
+    assert await desk.versions("listed") == [1]
+    [followed] = desk.projects.all()
+    assert reported_needs(str(desk.clone), None, GoSum({}), []) == (followed.listed, followed.build)

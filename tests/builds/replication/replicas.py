@@ -21,7 +21,7 @@ def has(node, module, kind="zip"):
 
 def has_copy(node, module):
     """Return whether the zip is in the data directory, stored or pinned."""
-    return bool(node.node.store.kept_hashes(FileKey(module, FileKind.ZIP)))
+    return bool(node.node.store.kept.hashes(FileKey(module, FileKind.ZIP)))
 
 
 def evict_quickly(world):

@@ -41,7 +41,8 @@ async def test_a_file_that_a_project_and_the_team_both_want_is_downloaded_once(w
     bob = await start(cluster, "bob", ann)
     copier = bob.node.commands.projects.team._copier
     need = Need(f"{LIB}.zip", zip_h1(LIB, world.zips[LIB]), len(world.zips[LIB]))
-    await wait_until(lambda: copier.find_available(team_mesh(bob), [need]))
+    lost = need._replace(h1=f"h1:{'z' * 42}A=")  # another content of a moved tag
+    assert await wait_until(lambda: copier.find_available(team_mesh(bob), [need, lost])) == [[need]]
     with working_for(FetchPurpose.BACKGROUND):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(copier.copy_needs, team_mesh(bob), [need])

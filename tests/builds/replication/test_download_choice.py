@@ -29,7 +29,7 @@ def plans(world, monkeypatch):
     def record(self):
         version = self._projects.version
         missing = find_missing(self)
-        found.append((version, {key.module for key in missing if key.kind.value == "zip"}))
+        found.append((version, {key.module for key, _ in missing if key.kind.value == "zip"}))
         return missing
 
     monkeypatch.setattr(keeper.Keeper, "_find_missing", record)

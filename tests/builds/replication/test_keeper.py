@@ -19,11 +19,12 @@ from p2pmods.store.limits import StoreLimits
 from p2pmods.testing.upstream_exchange import send
 from simulations import upstream_faults
 from tests.builds.projects.samples import QUICK, add_project, project_files, wait_summary, write_files
-from tests.builds.replication.replicas import GADGET, has, wait_kept
+from tests.builds.replication.replicas import GADGET, has, has_copy, start, wait_kept
+from tests.mesh.private_modules import LIB
 from tests.polling import wait_until
 from tests.proxy.limits import NO_HEDGING
 from tests.store.module_caches import fill_module_cache
-from tests.world import WIDGET, noise
+from tests.world import WIDGET, noise, zip_h1
 
 SECRET = ModuleVersion("corp.example/lib", "v1.0.0")
 QUICK_RETRIES = replace(QUICK, poll_interval=0.02)  # The first retry of a download comes after four intervals.
@@ -304,3 +305,19 @@ async def test_required_file_overtakes_those_that_wait_for_a_build_to_end(world,
     await add_project(world, node, later, name="other")
     await wait_kept(node, later)
     await wait_kept(node, GADGET)
+
+
+@pytest.mark.slow
+async def test_lost_contents_of_a_moved_tag_do_not_hide_the_one_that_a_teammate_has(world, cluster):
+    world.publish(LIB, recorded=False)
+    ann = await start(cluster, "ann", replicate="off")
+    await ann.file(LIB, "zip")
+    files, h1 = project_files(world, LIB), zip_h1(LIB, world.zips[LIB])
+    world.upstream.remove(LIB)
+    hashes = f"h1:{'+' * 42}A=", h1, f"h1:{'z' * 42}A="
+    bob = await start(cluster, "bob", ann, replicate="own")
+    for number, listed in enumerate(hashes):
+        changed = files | {"go.sum": files["go.sum"].replace(h1, listed)}
+        shop = write_files(world.directory / f"shop{number}", changed)
+        await bob.control("POST", "projects", {"action": "add", "project": str(shop)})
+    await wait_until(lambda: has_copy(bob, LIB))

@@ -11,7 +11,6 @@ import trio
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.directory.metadata_and_lookups import LookupClient
 from p2pmods.mesh.directory.neighbor_queries import NeighborVersions
-from p2pmods.proxy.fetch.cache_contents import LocalFiles
 from p2pmods.proxy.fetch.limits import SearchLimits
 from tests.builds.projects.samples import add_project, project_files, write_files
 from tests.builds.replication.releases import publish_tool
@@ -148,10 +147,10 @@ async def test_package_is_found_while_a_build_moves_its_copy_into_the_store(worl
     ann, bob = await copy_lib(world, cluster)
     await cluster.stop(ann)
     key = FileKey(LIB, FileKind.ZIP)
-    moved = LocalFiles(bob.node.store, None).signed_copy(key)
+    moved = bob.node.store.signed_copy(key)
     assert (await bob.get(key)).status_code == 200
     assert not moved.path.exists()
-    monkeypatch.setattr(LocalFiles, "signed_copy", lambda *_: moved)
+    monkeypatch.setattr(bob.node.store, "signed_copy", lambda *_: moved)
     assert (await bob.get(f"/{await strict_token(bob)}/{LIB.path}/sub/@v/v1.2.0.info")).status_code == 404
     assert (await bob.file(NEWER_LIB, "mod")).status_code == 200
 

@@ -8,9 +8,9 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node.api.limits import ApiLimits
 from p2pmods.proxy.fetch.prefetch import Prefetcher
 from p2pmods.proxy.maintenance.disk_limit import HIGH_WATER, DiskLimiter
-from p2pmods.proxy.maintenance.eviction import evictable_zips
 from p2pmods.sources.upstream.errors import UpstreamNotFound
 from p2pmods.sources.upstream.vcs.client import VersionControl
+from p2pmods.store.evictable import evictable_zips
 from simulations import upstream_faults as faults
 from tests.mesh.private_swarms import join
 from tests.mesh.public_swarm import replace_public_swarm

@@ -16,7 +16,7 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.sumdb.records import lookup_path
 from p2pmods.node.api import share
 from p2pmods.node.api.limits import ApiLimits
-from p2pmods.proxy.maintenance.eviction import evictable_zips
+from p2pmods.store.evictable import evictable_zips
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults as faults

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import lru_cache, partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
@@ -11,9 +12,17 @@ import trio
 from p2pmods.base.concurrency.supervision import stop_if_cancelled
 from p2pmods.base.errors import MalformedData, UserError
 from p2pmods.builds.projects.git.location import module_paths
-from p2pmods.builds.projects.requirements.needs import Needs
+from p2pmods.builds.projects.requirements.needs import Needs, listed_needs, needs_of, toolchain_needs
 from p2pmods.builds.projects.requirements.required_files import toolchain_for, toolchain_zip
-from p2pmods.go.gocmd.project import MAX_USES, in_workspace, load_go_sum, without_replaced, without_stray_zips
+from p2pmods.go.gocmd.project import (
+    MAX_USES,
+    GoFiles,
+    Project,
+    in_workspace,
+    load_go_sum,
+    without_replaced,
+    without_stray_zips,
+)
 from p2pmods.go.gocmd.toolchain_selection import deciding_line
 from p2pmods.go.gomod.h1 import GoSum
 from p2pmods.go.gomod.modfile import parse_go_mod
@@ -97,10 +106,10 @@ class RestCollector:
             parsed = self._parse_mod(blobs.get(work.mod_blob, b""))
             sums = without_replaced(load_go_sum(blobs.get(work.sum_blob, b""), "go.work.sum"), [parsed, *mods])
             _, toolchain = toolchain_for(parsed, [], self._toolchains.environ, self._toolchains.local_go())
-            needs = Needs.of(without_stray_zips(sums, GoSum({}), in_workspace(parsed, mods)), toolchain=toolchain)
+            listed = listed_needs(without_stray_zips(sums, GoSum({}), in_workspace(parsed, mods)))
             if len(self._strays) < MAX_REST:
-                self._strays.update(set(Needs.of(sums).listed).difference(needs.listed))
-            self._needs |= dict.fromkeys(needs.listed, True)
+                self._strays.update(need for key, need in listed_needs(sums).items() if key not in listed)
+            self._needs |= dict.fromkeys([*listed.values(), *toolchain_needs(toolchain).listed], True)
 
 
 def _go_sum_line(need: Need) -> bytes:
@@ -124,7 +133,9 @@ def needs_in(files: Mapping[str, bytes], toolchains: ToolchainChoice) -> tuple[N
         of_modules = b"\n".join(data for name, data in files.items() if name.endswith("go.sum"))
         sums = without_stray_zips(sums, load_go_sum(of_modules, "go.sum"), mods)
     _, toolchain = toolchain_for(work, mods, toolchains.environ, toolchains.local_go())
-    needs = Needs.of(sums, [module for mod in mods for module in mod.required], toolchain)
+    # The flag keeps `needs_of` from looking for a vendor directory on disk.
+    committed = GoFiles(None if work is None else Path("go.work"), (), (), mod_flag="readonly")
+    needs = needs_of(Project(committed, mods, sums, sums), toolchain)
     builds = [[mod] for mod in mods] if work is None else [mods]  # Teammates lack a go.work that is not committed.
     return needs, {line for build in builds if (line := deciding_line(work, build))}
 

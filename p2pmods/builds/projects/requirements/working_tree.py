@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
 from p2pmods.base.errors import MalformedData, UserError, describe_error
-from p2pmods.builds.projects.requirements.needs import Needs, needs_of
+from p2pmods.builds.projects.requirements.needs import Needs, needs_of, toolchain_needs
 from p2pmods.builds.projects.requirements.required_files import check_consistency, toolchain_zip
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gocmd.project import GoFiles, load_go_mod, read_bounded, used_directories
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gocmd.toolchain_selection import deciding_line
-from p2pmods.go.gomod.h1 import MAX_GO_SUM, GoSum
+from p2pmods.go.gomod.h1 import MAX_GO_SUM
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -148,9 +148,9 @@ def _toolchains(
 ) -> Needs:
     """Return the toolchain of a mode, and the one that its script would choose now. Raises UserError."""
     setting = mode.toolchain or GoSettings(environ).get("GOTOOLCHAIN")
-    needs = Needs.of(GoSum({}), toolchain=toolchain_zip(line, go, setting, environ))
+    needs = toolchain_needs(toolchain_zip(line, go, setting, environ))
     if mode.pin is not None and (pinned := mode.pin.read(directory)):
-        needs = needs.union(Needs.of(GoSum({}), toolchain=toolchain_zip(None, go, pinned, environ)))
+        needs = needs.union(toolchain_needs(toolchain_zip(None, go, pinned, environ)))
     return needs
 
 

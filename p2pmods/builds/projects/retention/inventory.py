@@ -7,7 +7,6 @@ import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from p2pmods.protocol.replication.needs import Need
-from p2pmods.store.corruption_checks import has_recorded_size
 from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
@@ -28,28 +27,26 @@ class KeptFile(NamedTuple):
 
 
 class Inventory:
-    """Looks up needed files in the store and among the pinned files. Thread-safe.
+    """Looks up needed files in the store, by name and hash. Thread-safe.
 
     Projects need tens of thousands of files and few of them change, so the verified ones are cached in memory.
     """
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self.pinned_size = store.pinned.size
         self._lock = threading.Lock()
         self._verified: dict[str, KeptFile | None] = {}  # by name, for every file that has been looked up
         self._by_hash: dict[str, dict[str, KeptFile | None]] = {}  # results for unverified files, by name and hash
         self._stale: set[str] = set()
         self._changes = 0
         self._generation = store.generation
-        store.file_rows.on_change.append(self._on_rows_changed)
-        store.pinned.on_change.append(self._on_rows_changed)
+        store.kept.on_change.append(self._on_rows_changed)
         store.on_damaged.append(lambda key, _h1: self._on_rows_changed([key]))
 
     @property
     def version(self) -> tuple[int, ...]:
         """A value that changes whenever a result of `find` may have."""
-        return self._changes, self._store.generation, self._store.pinned.changes
+        return self._changes, self._store.revision
 
     def _on_rows_changed(self, keys: Iterable[FileKey]) -> None:
         if self._verified and (names := [name for name in map(str, keys) if name in self._verified]):
@@ -70,20 +67,16 @@ class Inventory:
             earlier = {need: known.copy() for need, known in results.items()}
             found |= {need: known[need.h1] for need, known in earlier.items() if need.h1 in known}
             results = {need: known for need, known in results.items() if need.h1 not in earlier[need]}
-        keys = {need: need.key for need in sorted(results)}  # In this order, each path is validated once.
-        stored = self._store.file_rows.filter_stored(list(keys.values()))
-        pinned_paths = set(self._store.side_tables.pinned_paths() if keys else ())
-        for need, key in keys.items():
-            found[need] = self._find_by_hash(need, key, key in stored)
-            if found[need] is None and self._has_row(key, pinned_paths):
+        contents = {need: (need.key, need.h1) for need in sorted(results)}  # This order validates each path once.
+        sizes = self._store.kept.sizes([item for need, item in contents.items() if not self.is_refused(need.name)])
+        for need, content in contents.items():
+            size = sizes.get(content)
+            found[need] = None if size is None else KeptFile(size, False)
+            if size is None and content in sizes:
                 results[need].pop(need.h1, None)  # No change is reported when the file is synced or readable again.
             else:
                 results[need][need.h1] = found[need]
         return {need: file for need, file in found.items() if file}
-
-    def _has_row(self, key: FileKey, pinned_paths: set[str]) -> bool:
-        rows = self._store.side_tables.pinned(key.module) if key.module.path in pinned_paths else ()
-        return any(kind is key.kind for kind, _, _ in rows) or key in self._store.unreadable
 
     def downloaded_since(self, needs: Iterable[Need], at: float) -> int:
         """Return the size of those zips that came over the network after the Unix time `at`. Blocks."""
@@ -123,13 +116,3 @@ class Inventory:
         """Return whether a rule or a mark forbids the use of the file."""
         need = Need(name)
         return self._store.policy.covers(need.path) and self._store.refusal(need.key) is not None
-
-    def _find_by_hash(self, need: Need, key: FileKey, is_stored: bool) -> KeptFile | None:
-        if self.is_refused(need.name):
-            return None
-        store = self._store
-        row = store.file_rows.get(key, is_scan=True) if is_stored else None
-        if row and row.h1 == need.h1 and key not in store.unreadable and has_recorded_size(row):
-            return KeptFile(row.size, False)
-        size = store.pinned.size(key, need.h1)
-        return None if size is None else KeptFile(size, False)

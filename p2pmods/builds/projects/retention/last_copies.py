@@ -195,8 +195,7 @@ class LastCopies:
 
     def _everything(self) -> LastNeeds:
         """Return the record to assume if the real one is lost."""
-        stored = (file for page in self._store.pages() for file in page)
-        needs = (Need(str(file.key), file.h1) for file in (*stored, *self._store.pinned.all_files()) if file.h1)
+        needs = (Need(str(file.key), file.h1) for file in self._store.kept.all() if file.h1)
         return LastNeeds({Owner("", "", MERGED): Entry(_encodable(needs), State.DELISTED)})
 
     def _save_later(self, record: LastNeeds) -> None:

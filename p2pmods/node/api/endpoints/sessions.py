@@ -14,7 +14,7 @@ from p2pmods.base.concurrency.request_context import offline_command
 from p2pmods.base.errors import StoreError, UserError
 from p2pmods.base.problems import NO_SUCH_SESSION
 from p2pmods.builds.projects.known.registry import BuildSettings
-from p2pmods.builds.projects.requirements.needs import Needs
+from p2pmods.builds.projects.requirements.needs import reported_needs
 from p2pmods.config.values.private_lists import has_sumdb_mark
 from p2pmods.node.control.request_body import Body, rejecting_value_errors
 from p2pmods.node.control.route_table import ControlRequest, UnknownResource, route
@@ -57,9 +57,9 @@ async def _open(node: NodeServices, request: ControlRequest) -> OpenedSession:
         settings = BuildSettings(private, body.toolchain())
         mode = body.build_mode()
         with suppress(UserError):  # It is too large to keep.
-            listed = await trio.to_thread.run_sync(Needs.of, pins, await body.modules("selected", default=[]))
-            if node.projects.is_followed:  # `pins` has all of go.work.sum. The follower adds what is needed of it.
-                listed = Needs(listed.build, listed.build)
+            selected = await body.modules("selected", default=[])
+            read = partial(reported_needs, body["project"], mode, pins, selected)
+            listed = await node.commands.in_project_thread(read)
             await trio.to_thread.run_sync(node.projects.use, body["project"], settings, listed, mode)
         if body.flag("uses_reserve") and not is_offline:  # This is `p2pmods get`.
             paths = (module.path for module, _ in pins.modules)

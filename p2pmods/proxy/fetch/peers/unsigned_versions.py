@@ -137,7 +137,7 @@ class UnsignedVersions:
         return found[0] if found else None
 
     async def copied_versions(self, path: str) -> set[str]:
-        return await trio.to_thread.run_sync(copied_versions, self._store, path)
+        return await trio.to_thread.run_sync(self._store.kept.versions_by_hash, path)
 
 
 def is_in_manifest(store: Store, key: FileKey) -> bool:
@@ -175,7 +175,7 @@ def was_received(store: Store, key: FileKey, h1: str) -> bool:
 
 def copied_hashes(store: Store, policy: SharingPolicy, key: FileKey) -> set[str]:
     """Return the hashes of this machine's copies of the file that have a trusted witness. Blocks."""
-    hashes = store.kept_hashes(key) | store.bucket_queue.uploaded_hashes(key)  # It can get an evicted one back.
+    hashes = store.kept.hashes(key) | store.bucket_queue.uploaded_hashes(key)  # It can get an evicted one back.
     return {h1 for h1 in hashes if has_witness(store, policy, key, h1)}
 
 
@@ -194,8 +194,3 @@ def unwitnessed_hashes(
     if module_cache is not None:
         hashes.add(module_cache.read_h1(key))
     return {h1 for h1 in hashes if h1 and h1_digest(h1) and not store.witnesses.read(key, h1)}
-
-
-def copied_versions(store: Store, path: str) -> set[str]:
-    """Return the versions of the module `path` that may be used, and of which a file is stored by hash. Blocks."""
-    return {file.key.module.version for file in store.pinned.files_of_path(path) if not store.marks(file.key)}
