@@ -51,6 +51,7 @@ from p2pmods.protocol.transfer.survey_messages import Survey
 from p2pmods.protocol.wire.events import Code
 from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.store.trust.manifest import Manifest, sign_manifest
+from simulations.internal_errors import fail_on_internal_errors
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
@@ -269,7 +270,8 @@ def simulate(scenario: Callable[[trio.Nursery], Awaitable[Any]]) -> Any:
             outcome.result = await scenario(nursery)
             nursery.cancel_scope.cancel()
 
-    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    with fail_on_internal_errors():
+        trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
     return outcome.result
 
 

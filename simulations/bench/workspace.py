@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.go.gocmd.run_go import find_go, read_go_env
 from simulations.bench.children import BenchFailed, Child, split_cores
+from simulations.internal_errors import fail_on_internal_errors, watched_python_path
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -56,7 +57,7 @@ class Workspace:
         return {
             **inherited,
             "PATH": f"{self.go.parent}{os.pathsep}{inherited.get('PATH', os.defpath)}",
-            "PYTHONPATH": str(ROOT),
+            "PYTHONPATH": watched_python_path(ROOT),
             **go_settings(self.disk / "gopath"),
             **({"GOPROXY": proxy.goproxy, "GOSUMDB": proxy.gosumdb} if proxy else {}),
             **({"SSL_CERT_FILE": str(self.authority)} if self.authority else {}),
@@ -111,6 +112,7 @@ def open_workspace(plan: BenchPlan) -> Iterator[Workspace]:
     use_tmpfs = _TMPFS.is_dir() and os.access(_TMPFS, os.W_OK) and shutil.disk_usage(_TMPFS).free >= _MIN_TMPFS_FREE
     server_cores, load_cores = split_cores()
     with (
+        fail_on_internal_errors(),
         tempfile.TemporaryDirectory(prefix="p2pmods-bench-") as disk,
         tempfile.TemporaryDirectory(prefix="p2pmods-bench-", dir=_TMPFS if use_tmpfs else None) as memory,
     ):

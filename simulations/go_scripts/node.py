@@ -14,6 +14,7 @@ from simulations.bench.workspace import python
 from simulations.go_scripts.scripts import UPSTREAM_VARIABLE
 from simulations.go_scripts.servers import receiver
 from simulations.go_scripts.suite import PROXY_URL, RUN_TIMEOUT
+from simulations.internal_errors import fail_on_internal_errors, watched_python_path
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -33,6 +34,7 @@ class _Node:
         self._running = ExitStack()
         self._environ = {
             "PATH": os.environ["PATH"],
+            "PYTHONPATH": watched_python_path(),
             "HOME": str(home),
             "GOENV": str(home / "go.env"),
             "P2PMODS_MESH": "false",
@@ -64,6 +66,7 @@ class _Node:
 def run_through_node(suite: Suite, scripts: Sequence[Script], mode: str) -> dict[str, ScriptResult]:
     """Run `scripts` in parallel through one node with an empty cache."""
     with (
+        fail_on_internal_errors(),
         tempfile.TemporaryDirectory(dir=suite.work) as home,
         closing(_Node(Path(home))) as node,
         receiver(node.restart) as port,

@@ -15,6 +15,7 @@ import trio
 from simulations.go_settings import node_clock
 from simulations.go_settings.histories import PLACES
 from simulations.go_settings.promises import GoEnv, Snapshot
+from simulations.internal_errors import watched_python_path
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -77,7 +78,7 @@ class Laptop:
             "HOME": str(home),
             "TMPDIR": str(home / "tmp"),
             "PATH": f"{programs}:{os.defpath}",
-            "PYTHONPATH": str(node_clock.SITE),
+            "PYTHONPATH": watched_python_path(node_clock.SITE),
             "HTTP_PROXY": servers.urls["INTERNET"],
             "HTTPS_PROXY": servers.urls["INTERNET"],
             "GIT_ALLOW_PROTOCOL": "https:file",

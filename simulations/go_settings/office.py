@@ -17,6 +17,7 @@ from simulations.go_settings import node_clock
 from simulations.go_settings.laptop import Laptop
 from simulations.go_settings.project import Layout, Project
 from simulations.go_settings.servers import Servers
+from simulations.internal_errors import fail_on_internal_errors
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -46,7 +47,7 @@ class Office:
 
 @asynccontextmanager
 async def open_office(layout: Layout) -> AsyncIterator[Office]:
-    with TemporaryDirectory() as root, trio.fail_after(HISTORY_TIMEOUT):
+    with fail_on_internal_errors(), TemporaryDirectory() as root, trio.fail_after(HISTORY_TIMEOUT):
         office = Office(Path(root), layout)
         async with trio.open_nursery() as nursery:
             for server in office.servers.http.values():

@@ -21,6 +21,7 @@ from simulations.bench.plan import FULL
 from simulations.bench.remote_upstream import DEFAULT_CACHE
 from simulations.bench.upgrade_mirrors import project_upgrade, synthetic_upgrade
 from simulations.bench.workspace import ROOT, open_workspace, users_proxy
+from simulations.internal_errors import InternalErrors
 from simulations.lab import (
     build_cache,
     idle,
@@ -78,7 +79,7 @@ def main(arguments: list[str]) -> int:
     try:
         with tempfile.TemporaryDirectory(prefix="p2pmods-lab-") as scratch:
             return _SCENARIOS[options.scenario](options, options.keep or Path(scratch))
-    except BenchFailed as error:
+    except (BenchFailed, InternalErrors) as error:
         print(f"lab: {error}", file=sys.stderr)
         return 1
 

@@ -15,6 +15,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.workspace import ROOT, go_settings, python
+from simulations.internal_errors import watched_python_path
 from simulations.lab.netns import UPSTREAM, in_namespace
 
 if TYPE_CHECKING:
@@ -102,7 +103,7 @@ class Machine:
         """Start Python with these arguments, appending its stderr to node.log."""
         with_log = ["sh", "-c", 'log=$1; shift; exec "$@" 2>>"$log"', "sh", str(self.directory / "node.log")]
         command = self.host.command(*with_log, *python(*arguments))
-        settings = {**self.settings(), "PYTHONPATH": str(self.checkout), **(environ or {})}
+        settings = {**self.settings(), **(environ or {})}
         return Child(command, directory=self.checkout, environ=settings, deadline=PROCESS_TIMEOUT)
 
     def fresh_download(self, project: Project, goproxy: str) -> subprocess.Popen[str]:
@@ -143,6 +144,7 @@ class Machine:
             **settings,
             "GOMODCACHE": str(self.directory / "modcache"),
             "HOME": str(self.directory),
+            "PYTHONPATH": watched_python_path(self.checkout),
         }
 
 

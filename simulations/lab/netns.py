@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed
+from simulations.internal_errors import fail_on_internal_errors
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -189,7 +190,7 @@ def open_lab(machines: int, *, uplink_mbit: float, lan_mbit: float = math.inf) -
     """Create a lab with `machines` hosts. Raises BenchFailed if the system lacks something."""
     prefix = f"p2plab-{os.getpid()}-"
     names = [f"{prefix}{name}" for name in ("upstream", "router", *(f"h{i}" for i in range(1, machines + 1)))]
-    with network_namespaces(names):
+    with fail_on_internal_errors(), network_namespaces(names):
         upstream, router, *hosts = names
         _connect_upstream(upstream, router)
         lan_hosts = [_host(router, name, i) for i, name in enumerate(hosts, start=1)]

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from simulations.bench.children import BenchFailed
 from simulations.bench.workspace import ROOT, python
+from simulations.internal_errors import watched_python_path
 from simulations.lab.machines import UPSTREAM_URL, Machine, control
 
 if TYPE_CHECKING:
@@ -51,7 +52,11 @@ class Workstation(Machine):
 
     def settings(self) -> dict[str, str]:
         inherited = {name: value for name, value in self._environ.items() if not name.startswith(_EXCLUDED_PREFIXES)}
-        places = {"HOME": self.directory, "TMPDIR": self.directory / "tmp", "PYTHONPATH": self.checkout}
+        places = {
+            "HOME": self.directory,
+            "TMPDIR": self.directory / "tmp",
+            "PYTHONPATH": watched_python_path(self.checkout),
+        }
         return {**inherited, **{name: str(path) for name, path in places.items()}, "P2PMODS_LOG": "debug"}
 
     def command(self, *arguments: str) -> list[str]:

@@ -18,6 +18,7 @@ import trio
 
 from p2pmods.base.errors import printable
 from simulations.bench.children import BenchFailed
+from simulations.internal_errors import fail_on_internal_errors
 from simulations.parity.cases import SECTIONS
 from simulations.parity.modes import ALONE, MODES, Mode, ParityCase, Result, try_case
 from simulations.parity.namespace import is_isolated, open_hosts, run_isolated
@@ -128,7 +129,7 @@ def main(arguments: list[str]) -> int:
         wanted = [case for case in section if any(text in f"{title}: {case.name}" for text in options.only or [""])]
         if cases := [case for case in wanted if options.slow or not case.slow]:
             sections[title] = cases
-    with tempfile.TemporaryDirectory(prefix="p2pmods-parity-") as base:
+    with fail_on_internal_errors(), tempfile.TemporaryDirectory(prefix="p2pmods-parity-") as base:
         return 1 if trio.run(partial(compare, sections, Path(base), options.at_once)) else 0
 
 

@@ -18,6 +18,7 @@ import trio
 
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.workspace import ROOT, python
+from simulations.internal_errors import watched_python_path
 from simulations.parity.world import ParityWorld
 
 if TYPE_CHECKING:
@@ -129,7 +130,7 @@ def _environ(case: ParityCase, world: ParityWorld, port: int) -> dict[str, str]:
         "HOME": str(world.home),
         "SSL_CERT_FILE": trusted,
         "GIT_SSL_CAINFO": trusted,
-        "PYTHONPATH": str(ROOT),
+        "PYTHONPATH": watched_python_path(ROOT),
         "GOTOOLCHAIN": "local",
         "P2PMODS_LISTEN": f"127.0.0.1:{port}",
         "P2PMODS_MESH": "off",

@@ -9,7 +9,7 @@ import signal
 import sys
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed
 from simulations.vm.host import install_requirements
@@ -20,6 +20,13 @@ from simulations.vm.report import Report
 
 if TYPE_CHECKING:
     from simulations.vm.office import Office
+
+# The guest cannot reach the report of `internal_errors.py`. Only the status 1 means that grep has read everything.
+_REQUIRE_CLEAN_LOGS: Final = (
+    "shopt -s nullglob; journalctl >/run/journal.txt || exit; "
+    "grep -aE 'internal error in |File \".*/p2pmods/.*, line [0-9]+, in ' "
+    "/run/journal.txt /home/*/.local/share/p2pmods/service*.log; [ $? = 1 ]"
+)
 
 
 def main() -> int:
@@ -88,6 +95,8 @@ def run_part(office: Office, name: str) -> None:
         PARTS[name](office)
     except BenchFailed as error:
         report.fail("the remaining checks of this part could not run", str(error))
+    with report.check("no node in the guest has logged an internal error"):
+        office.guest.root.run(_REQUIRE_CLEAN_LOGS)
     if report.failed > failed_before:
         office.guest.root.attempt("journalctl --lines 60; tail --lines 30 /home/*/.local/share/p2pmods/*.log")
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed
+from simulations.internal_errors import watched_python_path
 from simulations.lab.day.laptop import P2PMODS, under_run
 from simulations.lab.workstation import TEAM, find_invite, find_recovery_code
 from simulations.lab.year import disks
@@ -298,5 +299,5 @@ def _check_process(laptop: Workstation) -> None:
     process = Path("/proc", str(json.loads((laptop.data / "node.json").read_text())["pid"]))
     if FILE_NAME not in (process / "maps").read_text():
         raise BenchFailed(f"{laptop.name}: the node does not use the lab's clock")
-    if f"PYTHONPATH={laptop.checkout}" not in (process / "environ").read_text():
+    if f"PYTHONPATH={watched_python_path(laptop.checkout)}" not in (process / "environ").read_text():
         raise BenchFailed(f"{laptop.name}: the node does not run {laptop.checkout}")
