@@ -81,7 +81,6 @@ def break_commits(template: Path, mode: str, *wrapper: str) -> tuple[dict[str, b
 
 @pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="kills forked processes")
-@pytest.mark.long
 def test_kill_at_every_step_of_a_commit_leaves_the_old_or_the_new(template: Path) -> None:
     outcomes, _ = break_commits(template, "steps")
     assert len(outcomes) > 30
@@ -104,7 +103,6 @@ def strace(faults: dict[str, str]) -> list[str]:
     return command
 
 
-@pytest.mark.long
 @pytest.mark.slow
 def test_kill_at_every_disk_system_call_leaves_a_consistent_store(template: Path) -> None:
     outcomes, _ = break_commits(template, "kills", *strace(dict.fromkeys(IDLE_CALLS, "signal=KILL")))

@@ -131,7 +131,6 @@ async def play(history: NodeHistory, steps: list[tuple[str, int]]) -> None:
         await history.check_all(node)
 
 
-@pytest.mark.long
 @pytest.mark.slow
 @given(
     st.sampled_from([1, 3, 250, 256, 600, 65_400]),
