@@ -35,6 +35,7 @@ from p2pmods.sources.upstream.net import tls
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.vcs.client import VersionControl
 from tests.clocks import IdleClock
+from tests.homes import create_home, delete_gopath, use_home
 from tests.leaks import LeakWatch
 from tests.polling import TIMEOUT
 from tests.variants import redundant_variants
@@ -148,6 +149,30 @@ def _avoid_midnight() -> None:
 def _unset_ci(monkeypatch: pytest.MonkeyPatch) -> None:
     """Unset `CI`, which would stop the nodes in a test from discovering each other."""
     monkeypatch.delenv("CI", raising=False)
+
+
+@pytest.fixture(scope="session")
+def _substitute_home(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return create_home(tmp_path_factory.mktemp("substitute-home"))
+
+
+@pytest.fixture(autouse=True)
+def _isolate_module_cache(request: pytest.FixtureRequest, _substitute_home: Path) -> Iterator[None]:
+    """Replace the developer's module cache with an empty one. Live tests keep the settings that reach their proxy."""
+    with pytest.MonkeyPatch.context() as patch:
+        if request.node.get_closest_marker("live"):
+            patch.setenv("GOMODCACHE", str(_substitute_home / "go/pkg/mod"))
+        else:
+            use_home(_substitute_home, patch)
+        yield
+    delete_gopath(_substitute_home)
+
+
+@pytest.fixture
+def monkeypatch(_isolate_module_cache: None) -> Iterator[pytest.MonkeyPatch]:
+    """Like pytest's fixture, but applied on top of the substitute home, which `undo` therefore leaves in place."""
+    with pytest.MonkeyPatch.context() as patch:
+        yield patch
 
 
 @pytest.fixture(autouse=True)
