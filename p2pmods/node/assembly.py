@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from contextlib import ExitStack
 
+    from p2pmods.config.state.state_file import StateFile
     from p2pmods.proxy.maintenance.eviction import Confirm
 
 
@@ -96,10 +97,23 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
     status: StatusReporter = StatusReporter(
         context, core, upstream, sumdb, ingest, fetch, sharing, control.go_sessions, api
     )
-    files = *core.privacy.files, fetch.used_files.file, replication.reports.last_copies.file
+    files = partial(_state_files, context, core, fetch, replication)
     saves = PendingSaves(files, context.limits.projects.poll_interval)
     cleanup.callback(saves.finish)
     return NodeParts(context, core, upstream, sumdb, ingest, fetch, replication, sharing, control, api, saves)
+
+
+def _state_files(
+    context: NodeContext, core: CoreParts, fetch: FetchParts, replication: ReplicationParts
+) -> list[StateFile]:
+    """Return the files to flush. The rosters and the cache history are flushed in each round of their own tasks."""
+    files = [*core.privacy.files, core.names.file, context.store.vanished.file]
+    files += fetch.projects.file, fetch.used_files.file, replication.reports.last_copies.file
+    if replication.seed_queue is not None:
+        files.append(replication.seed_queue.file)
+    if replication.exchange is not None:
+        files += replication.exchange.files()
+    return files
 
 
 def _backups(

@@ -11,7 +11,7 @@ from p2pmods.base.concurrency.backoff import Backoff, Retry
 from p2pmods.base.concurrency.ticks import next_tick
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from p2pmods.config.state.state_file import StateFile
 
@@ -23,7 +23,7 @@ log = structlog.get_logger()
 class PendingSaves:
     """Flushes a node's `files` every `interval` seconds, and less often while that fails."""
 
-    def __init__(self, files: Sequence[StateFile], interval: float) -> None:
+    def __init__(self, files: Callable[[], Sequence[StateFile]], interval: float) -> None:
         self._files = files
         self._interval = interval
 
@@ -32,14 +32,18 @@ class PendingSaves:
         retry = Retry("save the node's state", Backoff(self._interval, _MAX_INTERVALS_PER_RETRY * self._interval))
         while True:
             await trio.sleep_until(next_tick(self._interval))
-            if retry.is_due and any(file.is_pending for file in self._files):
-                retry.record(await trio.to_thread.run_sync(self._flush))
+            if retry.is_due and (pending := self._pending()):
+                retry.record(await trio.to_thread.run_sync(_flush, pending))
 
     def finish(self) -> None:
         """Make a last attempt, once the node's tasks have ended. Blocks."""
-        if problem := self._flush():
+        if problem := _flush(self._pending()):
             log.warning("failed to save the node's state before stopping", reason=problem)
 
-    def _flush(self) -> str | None:
-        problems = [file.flush() for file in self._files]
-        return next(filter(None, problems), None)
+    def _pending(self) -> list[StateFile]:
+        return [file for file in self._files() if file.is_pending]
+
+
+def _flush(files: Sequence[StateFile]) -> str | None:
+    problems = [file.flush() for file in files]
+    return next(filter(None, problems), None)

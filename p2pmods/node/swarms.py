@@ -30,6 +30,7 @@ from p2pmods.config.privacy.team_paths import SharedPaths
 from p2pmods.config.settings.load import has_custom_sumdb
 from p2pmods.config.settings.network_policy import NetworkPolicy
 from p2pmods.config.settings.rule_reloading import TeamRestrictions
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.joined_swarms import (
     MAX_ADDRESSES,
     MAX_SWARMS,
@@ -38,11 +39,12 @@ from p2pmods.config.state.joined_swarms import (
     no_administrator_error,
     read_memberships,
 )
+from p2pmods.config.state.saved_names import read_names
 from p2pmods.config.state.saved_port import read_port
 from p2pmods.config.state.team_document import with_policy_copies
-from p2pmods.config.values.machine_labels import read_names
 from p2pmods.config.values.private_lists import PrivateLists
 from p2pmods.config.values.values import PEER_PORT, PUBLIC_SWARM, TEAM_PORT, Address, Replicate, SwarmSetting
+from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.mesh.all_meshes import AllSumdbPeers, directories
 from p2pmods.mesh.discovery.bind_peer_port import PORT_FILE, open_sockets, save_port
 from p2pmods.mesh.discovery.interfaces import LocalAddresses, read_local_addresses
@@ -88,7 +90,7 @@ if TYPE_CHECKING:
     from p2pmods.store.index.audit import AuditLog
 
 # The subdirectory of the data directory that contains one directory for each team.
-SWARMS_DIRECTORY: Final = "swarms"
+SWARMS_DIRECTORY: Final = DeclaredFile.TEAM_PORTS.file_name
 # The ports for teams. The range is fixed so that a firewall rule can allow it.
 TEAM_PORTS: Final = range(TEAM_PORT, TEAM_PORT + MAX_SWARMS)
 
@@ -284,9 +286,7 @@ class Swarms:
             log.warning(problem.text, hint=problem.hint)
         elif (team := self._memberships.configured) is not None and team.name != self._memberships.setting_team:
             await self._remember_setting(team.name)
-        if patterns := self._config.swarm.patterns:
-            # The team's modules stay cached, so their paths must stay private if a later start lacks the setting.
-            await trio.to_thread.run_sync(self._privacy.remember, [PrivateLists(no_sumdb=patterns)])
+        await self._remember_patterns()
         if (seed_queue := self._seed_queue()) is not None:
             await self._nursery.start(supervised, "seed replication", seed_queue.run)
         async with self.lock:
@@ -478,6 +478,13 @@ class Swarms:
     async def _apply_policies(self) -> None:
         async with self._policy_lock:
             await trio.to_thread.run_sync(self._restrict, self._administered.saved())
+            await self._remember_patterns()
+
+    async def _remember_patterns(self) -> None:
+        """Keep the teams' cached modules private even if a later start lacks the setting or swarms.json."""
+        teams = self._config.swarm.patterns, Patterns(self._privacy.shared.patterns())
+        if lists := [PrivateLists(no_sumdb=patterns) for patterns in dict.fromkeys(teams) if patterns]:
+            await trio.to_thread.run_sync(self._privacy.remember, lists)
 
     def _restrict(self, documents: Sequence[SavedDocument]) -> None:
         """Put the teams' private paths and policies into effect. Blocks."""

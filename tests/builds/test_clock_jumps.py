@@ -11,9 +11,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from p2pmods.builds.projects.known.registry import BuildSettings, Projects
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.projects.requirements.needs import Needs
-from p2pmods.builds.replication.team import read_catalogs, write_catalogs
+from p2pmods.builds.replication.team import catalogs_file, read_catalogs, write_catalogs
 from p2pmods.go.gocmd.build_mode import BuildMode
-from p2pmods.mesh.team.roster import Roster, read_roster, write_roster
+from p2pmods.mesh.team.roster import Roster, read_roster, roster_file, write_roster
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.replication.catalogs import Catalogs, ProjectSet
 from p2pmods.protocol.replication.needs import Need
@@ -74,7 +74,9 @@ def test_the_last_catalog_of_each_member_is_kept_and_counts_whenever_it_is_curre
         known.expire(now=clock.now)
         assert {item.node for item in known.changes_since(cursor).versions} >= known.members.keys() - before.keys()
         if chance.random() < 0.3:
-            write_catalogs(tmp_path, SWARM, known.expired | known.members, known.expired_sets | known.sets)
+            write_catalogs(
+                catalogs_file(tmp_path, SWARM), SWARM, known.expired | known.members, known.expired_sets | known.sets
+            )
             known = read_catalogs(tmp_path, SWARM)
         current = {node for node, item in last.items() if -DAY < clock.now - item.announcement.serial < 30 * DAY}
         assert known.members == {node: last[node] for node in current}
@@ -100,7 +102,7 @@ def test_roster_gets_back_its_members_and_secrets_but_never_a_revoked_member(tmp
             replaced = roster.swarm, clock.now
             roster.rotate([bytes([step]) * 32], seen, now=clock.now)
         else:
-            write_roster(tmp_path, roster)
+            write_roster(roster_file(tmp_path, roster.swarm), roster)
             roster = read_roster(tmp_path, roster.swarm)
         roster.expire(now=clock.now)
         assert roster.members.keys() == {node for node, at in seen.items() if clock.now - at < 90 * DAY}

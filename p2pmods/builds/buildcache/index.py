@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 from p2pmods.base.errors import MalformedData, StoreError
 from p2pmods.builds.buildcache.go_build_query import SourceModule
 from p2pmods.builds.buildcache.gocache import GoCache
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.protocol.buildcache import (
     STDLIB,
     Attestation,
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.build_cache import BuildCacheReport, PackageCounts
     from p2pmods.builds.buildcache.go_build_query import Package
 
-FILE_NAME: Final = "compiled.sqlite"
+FILE_NAME: Final = DeclaredFile.COMPILED.file_name
 # The column `words` has the attestations that justified a download, and is empty for a package compiled here. `place`
 # is the package's position in the order of its build.
 _SCHEMA: Final = """

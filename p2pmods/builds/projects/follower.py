@@ -12,7 +12,7 @@ import math
 import os
 import threading
 import time
-from contextlib import ExitStack, contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
@@ -37,7 +37,7 @@ from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gocmd.settings import GoSettings
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 
     from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.builds.projects.known.registry import KnownProject, Projects
@@ -156,22 +156,31 @@ class Follower:
     async def run(self, foreground: Foreground) -> None:
         """Follow the projects until canceled. A slow `git` command does not delay the working trees."""
         await trio.to_thread.run_sync(self._projects.all)  # This reads the list, so that later calls do not block.
-        with self._projects.batch(), ExitStack() as stopping:
-            stopping.callback(self._projects.flush)  # An abandoned thread may still be in a batch.
-            async with open_tasks() as tasks:
-                while True:
-                    await trio.sleep_until(next_tick(self._limits.follow_interval))
-                    await foreground.wait_idle()
-                    await trio.to_thread.run_sync(self.check_trees)
-                    await trio.to_thread.run_sync(self._projects.flush)
-                    if not self._reading_repositories.locked():
-                        tasks.start_soon(self._read_repositories, foreground.wait_idle)
+        # `end_batch` would not do, because an abandoned thread may still be in a batch.
+        async with self._batch(self._projects.flush), open_tasks() as tasks:
+            while True:
+                await trio.sleep_until(next_tick(self._limits.follow_interval))
+                await foreground.wait_idle()
+                await trio.to_thread.run_sync(self.check_trees)
+                await trio.to_thread.run_sync(self._projects.flush)
+                if not self._reading_repositories.locked():
+                    tasks.start_soon(self._read_repositories, foreground.wait_idle)
 
     async def check(self) -> None:
         """Read the working trees and the repositories that are new or have changed."""
-        with self._projects.batch():
+        async with self._batch(self._projects.end_batch):
             await trio.to_thread.run_sync(self.check_trees)
             await self._read_repositories()
+
+    @asynccontextmanager
+    async def _batch(self, save: Callable[[], None]) -> AsyncIterator[None]:
+        """Postpone saving the projects, and finally call `save` in a worker, because it waits for the disk."""
+        try:
+            with self._projects.postponing():
+                yield
+        finally:
+            with trio.CancelScope(shield=True):
+                await trio.to_thread.run_sync(save)
 
     def check_trees(self, timeout: float | None = None) -> set[str]:
         """Read the working trees that are new or have changed. Thread-safe. Blocks, but not indefinitely.

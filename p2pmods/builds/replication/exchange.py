@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 
-from p2pmods.base.concurrency.backoff import Backoff, FailureLog, Retry
+from p2pmods.base.concurrency.backoff import FailureLog
 from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import MalformedData, PeerError, PeerRefused
-from p2pmods.builds.replication.team import LOG_START, Neighbor, Team, read_catalogs, write_catalogs
+from p2pmods.builds.replication.team import LOG_START, Neighbor, Team, catalogs_file, load_catalogs, write_catalogs
 from p2pmods.config.state.joined_swarms import is_successor
 from p2pmods.protocol.replication.catalogs import MEMBER_QUOTA, ProjectSet
 from p2pmods.protocol.replication.messages import (
@@ -42,6 +42,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.builds.projects.limits import ProjectLimits
+    from p2pmods.config.state.state_file import StateFile
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
@@ -66,7 +67,6 @@ class CatalogExchange:
         self._limits = limits
         self._loading = trio.Lock()
         self._rejection_log = FailureLog("rejected a teammate's list of projects")
-        self._save_retry = Retry("save the team's projects", Backoff(limits.poll_interval))
 
     def serve(self, mesh: Mesh) -> None:
         """Exchange catalogs in `mesh`, unless it is the public swarm's."""
@@ -104,11 +104,12 @@ class CatalogExchange:
                 if old is not None and old.mesh is mesh:
                     teams[name] = old
                 elif old is not None and _is_same_team(old.mesh, mesh):
-                    teams[name] = Team(mesh, old.catalogs, is_outdated=old.is_outdated)
+                    teams[name] = Team(mesh, old.catalogs, old.file, is_outdated=old.is_outdated)
                 else:
-                    catalogs = await trio.to_thread.run_sync(read_catalogs, self._data, mesh.swarm)
+                    file = catalogs_file(self._data, mesh.swarm)
+                    catalogs = await trio.to_thread.run_sync(load_catalogs, file, self._data, mesh.swarm)
                     has_own = mesh.node_id in catalogs.members or mesh.node_id in catalogs.expired
-                    teams[name] = Team(mesh, catalogs, catalogs.cursor.position, is_outdated=has_own)
+                    teams[name] = Team(mesh, catalogs, file, catalogs.cursor.position, is_outdated=has_own)
             self.teams = teams
 
     async def _team_of(self, mesh: Mesh) -> Team | None:
@@ -118,16 +119,15 @@ class CatalogExchange:
 
     async def _save(self, team: Team) -> None:
         catalogs, position = team.catalogs, team.catalogs.cursor.position
-        if position != team.saved and self._save_retry.is_due and team.mesh in self._meshes():
+        if position != team.saved and team.mesh in self._meshes():
             members = {**catalogs.expired, **catalogs.members}
             sets = {**catalogs.expired_sets, **catalogs.sets}
-            try:
-                await trio.to_thread.run_sync(write_catalogs, self._data, team.mesh.swarm, members, sets)
-            except OSError as error:
-                self._save_retry.failed(error.strerror or str(error))
-            else:
-                team.saved = position
-                self._save_retry.succeeded()
+            await trio.to_thread.run_sync(write_catalogs, team.file, team.mesh.swarm, members, sets)
+            team.saved = position
+
+    def files(self) -> list[StateFile]:
+        """Return the files of the teams that the node has not left."""
+        return [team.file for team in self.teams.values() if team.mesh in self._meshes()]
 
     # Notices
 

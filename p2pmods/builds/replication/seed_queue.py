@@ -15,9 +15,8 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.base.concurrency.backoff import Backoff, Retry
 from p2pmods.base.concurrency.deadlines import seconds_until
-from p2pmods.base.errors import InvalidPath, InvalidVersion, StoreError
+from p2pmods.base.errors import InvalidPath, InvalidVersion
 from p2pmods.mesh.directory.keys import parse_directory_name
 from p2pmods.protocol.directory.messages import Replicate, ReplicateAck
 from p2pmods.protocol.directory.replication_queue import CopyQueue
@@ -26,7 +25,6 @@ from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
 if TYPE_CHECKING:
     from p2pmods.builds.replication.copier import Copier
     from p2pmods.builds.replication.gate import CopyGate
-    from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.directory.limits import SeedLimits
@@ -56,13 +54,13 @@ class SeedQueue:
     def __init__(self, copier: Copier, gate: CopyGate, file: SeedFile, limits: SeedLimits) -> None:
         self._copier = copier
         self._gate = gate
-        self._file = file
+        self._progress = file
+        self.file = file.state
         self._limits = limits
         self._queue = CopyQueue(limits)
         self._copied_before = 0  # in earlier runs
         self._problem: str | None = None
         self._is_saved = True
-        self._save_retry = Retry("save the seed's copy queue", Backoff(self._limits.save_interval))
         self._changed = trio.lowlevel.ParkingLot()
 
     @property
@@ -78,7 +76,7 @@ class SeedQueue:
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Restore the saved queue and copy files until canceled."""
-        self._copied_before, waiting = await trio.to_thread.run_sync(self._file.read)
+        self._copied_before, waiting = await trio.to_thread.run_sync(self._progress.read)
         self._queue.restore(waiting, now=trio.current_time())
         task_status.started()
         try:
@@ -87,7 +85,8 @@ class SeedQueue:
                 for _ in range(self._limits.max_concurrent_copies):
                     nursery.start_soon(self._work)
         finally:
-            self._save()
+            with trio.CancelScope(shield=True):
+                await self._save()
 
     async def _on_replicate(self, mesh: Mesh, call: PeerRequest) -> None:
         if mesh.policy.is_public and not mesh.local_addresses.is_local_or_internal(call.host):
@@ -137,20 +136,8 @@ class SeedQueue:
             if self._is_saved:
                 await self._changed.park()
             await trio.sleep(self._limits.save_interval)
-            if not self._is_saved and self._save_retry.is_due:
-                self._is_saved = True
-                problem = await trio.to_thread.run_sync(self._write, self._copied, self._queue.entries())
-                self._is_saved &= problem is None
-                self._save_retry.record(problem)
+            await self._save()
 
-    def _save(self) -> None:
-        if (problem := self._write(self._copied, self._queue.entries())) is not None:
-            log.warning("failed to save the seed's copy queue", reason=problem)
-
-    def _write(self, copied: int, entries: list[tuple[FileKey, float]]) -> str | None:
-        """Save the queue. Return the error message if that fails."""
-        try:
-            self._file.write(copied, entries)
-        except StoreError as error:
-            return str(error)
-        return None
+    async def _save(self) -> None:
+        self._is_saved = True
+        await trio.to_thread.run_sync(self._progress.write, self._copied, self._queue.entries())

@@ -7,16 +7,13 @@ import time
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
-import structlog
-
-from p2pmods.base.system.state_files import BrokenFile, read_json
-from p2pmods.config.state.secret_files import write_private_json
-from p2pmods.mesh.team.roster import catalogs_path, read_roster
+from p2pmods.config.state.declared_files import DeclaredFile
+from p2pmods.config.state.state_file import StateFile
+from p2pmods.mesh.team.roster import read_roster
 from p2pmods.protocol.replication.catalogs import Catalogs, ProjectSet
 from p2pmods.protocol.replication.messages import ID_SIZE, Catalog, Cursor
 from p2pmods.protocol.replication.needs import Need, decode_numbers, encode_needs, encode_numbers, parse_need
 from p2pmods.protocol.wire.codec import decode_as, encode
-from p2pmods.store.datadir.fs import make_directories
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -25,10 +22,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.identity.swarm import Swarm
 
-MAX_FILE_SIZE: Final = 512 << 20  # bytes; room for a team that has used up its quota
 LOG_START: Final = Cursor(bytes(ID_SIZE), 0)
-
-log = structlog.get_logger()
 
 
 @dataclass(slots=True)
@@ -50,13 +44,14 @@ class Neighbor:
 
 @dataclass(eq=False, slots=True)
 class Team:
-    """A team's catalogs, and the mesh of its current secret. `saved` is the log position that is on disk.
+    """A team's catalogs, and the mesh of its current secret. `saved` is the log position that `file` has.
 
     If it `is_outdated`, this node's own catalog is from before its start, and may list a project that is local now.
     """
 
     mesh: Mesh
     catalogs: Catalogs
+    file: StateFile
     saved: int = 0
     is_outdated: bool = False
     neighbors: dict[str, Neighbor] = field(default_factory=dict)
@@ -66,7 +61,16 @@ class Team:
         return self.mesh.swarm.name
 
 
+def catalogs_file(data: Path, swarm: Swarm) -> StateFile:
+    return StateFile(data, DeclaredFile.CATALOGS, swarm.name)
+
+
 def read_catalogs(data: Path, swarm: Swarm) -> Catalogs:
+    """Like `load_catalogs`, for a caller that does not save them."""
+    return load_catalogs(catalogs_file(data, swarm), data, swarm)
+
+
+def load_catalogs(file: StateFile, data: Path, swarm: Swarm) -> Catalogs:
     """Return the saved catalogs of a team, or none if the file is missing, damaged or another team's. Blocks."""
 
     def parse(saved: Any) -> Catalogs | None:
@@ -80,26 +84,22 @@ def read_catalogs(data: Path, swarm: Swarm) -> Catalogs:
         catalogs.expire(now=time.time())
         return catalogs
 
-    try:
-        return read_json(catalogs_path(data, swarm.name), MAX_FILE_SIZE, parse) or _empty(swarm)
-    except BrokenFile as error:
-        log.warning("failed to read the team's projects; teammates will send them again", reason=str(error))
-        return _empty(swarm)
+    catalogs = file.load(parse)
+    file.log_damage()
+    return catalogs or _empty(swarm)
 
 
 def write_catalogs(
-    data: Path, swarm: Swarm, members: Mapping[str, Catalog], sets: Mapping[bytes, ProjectSet]
+    file: StateFile, swarm: Swarm, members: Mapping[str, Catalog], sets: Mapping[bytes, ProjectSet]
 ) -> None:
-    """Save a team's catalogs, both current and expired. Blocks. Raises OSError."""
+    """Save a team's catalogs, both current and expired, or leave them pending. Blocks."""
     numbers: dict[Need, int] = {}
     table = {
         "tag": swarm.discovery_tag,
         "catalogs": [encode(catalog).hex() for catalog in members.values()],
         "sets": [encode_numbers(item.needs, numbers) for item in sets.values()],
     }
-    path = catalogs_path(data, swarm.name)
-    make_directories(data, path.parent)
-    write_private_json(path, {**table, "needs": encode_needs(numbers)})
+    file.save({**table, "needs": encode_needs(numbers)})
 
 
 def _empty(swarm: Swarm) -> Catalogs:

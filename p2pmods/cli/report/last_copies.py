@@ -15,6 +15,7 @@ from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.installer.service.activation import start_hint
 from p2pmods.cli.terminal.output import FailureLine, first_few, plural
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.go.gocmd.project import read_bounded
 from p2pmods.go.gomod.h1 import MAX_GO_SUM
 from p2pmods.store.datadir.layout import Layout
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.reports.last_copies import LastCopiesReport
 
-LIST_FILE: Final = "last-copies.sum"
+LIST_FILE: Final = DeclaredFile.LAST_COPIES.file_name
 MAX_SHOWN: Final = 10
 
 

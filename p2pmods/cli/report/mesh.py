@@ -12,7 +12,8 @@ from p2pmods.base.errors import printable, printable_problem
 from p2pmods.base.problems import Code
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.terminal.output import FailureLine, date, echo, labeled, plural
-from p2pmods.config.values.machine_labels import read_names, short_id, with_names
+from p2pmods.config.state.saved_names import read_names
+from p2pmods.config.values.machine_labels import short_id, with_names
 from p2pmods.node.control.health import ONLINE_STATES, UNREACHABLE_PEER_HINT, team_problem
 from p2pmods.node.control.verdict import PUBLIC as PUBLIC
 from p2pmods.node.control.verdict import teams

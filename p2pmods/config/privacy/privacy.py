@@ -559,7 +559,9 @@ class Privacy:
                 path for path in self._requested.copy() if any(lists.hides(path) for lists in client_lists)
             }
             if new:
-                self._file.save([lists.to_json() for lists in self._remembered])
+                has_stand_in = self._file.is_held and len(self._remembered) > 1  # That `*` must end with the hold.
+                lasting = (lists for lists in self._remembered if not (has_stand_in and lists is EVERYTHING))
+                self._file.save([lists.to_json() for lists in lasting])
 
     @property
     def state(self) -> tuple[object, ...]:

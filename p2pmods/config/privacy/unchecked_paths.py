@@ -31,19 +31,24 @@ _ALL: Final = frozenset("*")
 class UncheckedPaths:
     """A thread-safe set of paths. If its `file` is damaged, it is left alone and every path counts as unchecked.
 
+    The same goes while the file is held, but new paths are then recorded for the time after that.
+
     Whenever the set changes, so does `version`, and `on_change` is notified in the same thread.
     """
 
     def __init__(self, data: Path, declared: DeclaredFile = DeclaredFile.UNCHECKED) -> None:
         self.file = StateFile(data, declared)
         saved = self.file.load(_parse) or frozenset()
-        self._paths = _ALL if self.file.damage or saved >= _ALL else saved
+        is_damaged = self.file.damage is not None and not self.file.is_held
+        self._paths = _ALL if is_damaged or saved >= _ALL else saved
         self._released: set[str] = set()
         self.version = 0
         self.on_change: Listeners[[]] = Listeners()
 
     def matches(self, path: str) -> bool:
         """Return whether `path` is in the set, or is below a path that is and so would reveal it."""
+        if self.file.is_held:
+            return path not in self._released
         if not self._paths or path in self._released:
             return False
         prefixes = set(accumulate(path.split("/"), "{}/{}".format))
@@ -72,7 +77,7 @@ class UncheckedPaths:
 
     def release(self, paths: Iterable[str]) -> None:
         """Remove paths that the database knows anyway. This writes nothing, because their records will last."""
-        for path in paths if self._paths else ():
+        for path in paths if self._paths or self.file.is_held else ():
             if self.matches(path) and len(self._released) < MAX_PATHS:
                 self._released.add(path)
                 self._changed()

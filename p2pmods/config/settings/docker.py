@@ -13,6 +13,7 @@ from p2pmods.base.problems import Problem
 from p2pmods.base.suggested_commands import quoted, suggest
 from p2pmods.base.system.files import read_regular
 from p2pmods.base.system.linux_links import Link, read_links
+from p2pmods.config.state.declared_files import DeclaredFile
 
 if TYPE_CHECKING:
     from p2pmods.config.settings.settings import Config
@@ -109,7 +110,7 @@ def host_to_hold(config: Config, earlier: str | None) -> str | None:
 
 def connection_marker(data: Path, firewall_name: str, port: int) -> Path:
     """Return the file that the node touches when a container on such a bridge has passed the firewall."""
-    return data / "containers" / f"{firewall_name}.{port}"
+    return data / DeclaredFile.CONTAINERS.file_name / f"{firewall_name}.{port}"
 
 
 def is_ufw_enabled() -> bool:

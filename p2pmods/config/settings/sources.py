@@ -25,13 +25,14 @@ from p2pmods.base.util.redact import redact_invalid_url
 from p2pmods.config.policy.rules import parse_rules
 from p2pmods.config.settings.settings import BY_KEY, LOG_VARIABLE, PREFIX, SETTINGS, Setting
 from p2pmods.config.state.broken_files import tolerate
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.secret_files import permissions_warning
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
 APP: Final = "p2pmods"
-MAX_CONFIG_FILE_SIZE: Final = 1 << 20
+MAX_CONFIG_FILE_SIZE: Final = DeclaredFile.CONFIG.limit
 _URL_SETTINGS: Final = ("upstream", "sumdb")
 MAX_PATH_LENGTH: Final = 4096  # characters; the longest path that Linux accepts
 _UTF16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
@@ -199,9 +200,9 @@ def collect(flags: Mapping[str, object], environ: Mapping[str, str]) -> tuple[di
         user_config = read_user_config()
         overrides["data"] = _configured_data(user_config)
     data = data_path(overrides["data"])
-    data_config = read_config_file(data / "config.toml")
+    data_config = read_config_file(data / DeclaredFile.CONFIG.file_name)
     if data_config is not None and "data" in data_config:
-        file = data / "config.toml"
+        file = data / DeclaredFile.CONFIG.file_name
         problem = f"{file}: data cannot be set in the data directory's own config.toml"
         tolerate(file, UsageError(problem, hint="remove that line, and use --data or P2PMODS_DATA instead"))
     if data_config is None and user_config is None:

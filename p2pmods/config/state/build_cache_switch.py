@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.config.state.data_directory import make_data_directory
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.secret_files import write_private_json
-from p2pmods.go.gocmd.settings import MAX_ENV_FILE_SIZE
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-FILE_NAME: Final = "build-cache.json"
+FILE_NAME: Final = DeclaredFile.BUILD_CACHE.file_name
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +50,7 @@ def goflags_edit(data: Path) -> GoflagsEdit | None:
 
 def _read_field(data: Path, key: str) -> Any:
     with suppress(BrokenFile):
-        return read_json(data / FILE_NAME, MAX_ENV_FILE_SIZE, lambda table: table[key])
+        return read_json(data / FILE_NAME, DeclaredFile.BUILD_CACHE.limit, lambda table: table[key])
     return None
 
 

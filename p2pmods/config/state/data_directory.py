@@ -13,15 +13,16 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from p2pmods.base.errors import StoreError, UserError
 from p2pmods.base.system.files import fallback_directory, is_private_directory
 from p2pmods.base.system.state_files import BrokenFile, DamagedFile, read_json
+from p2pmods.config.state.declared_files import DeclaredFile
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-NODE_FILE: Final = "node.json"  # A running node writes it, so that commands can find the node.
+NODE_FILE: Final = DeclaredFile.NODE.file_name  # A running node writes it, so that commands can find the node.
 # Only that file has the token with which a command can stop the node, so the node writes it twice.
-NODE_COPY: Final = "node.copy"
-MAX_NODE_FILE_SIZE: Final = 64 << 10  # bytes
+NODE_COPY: Final = DeclaredFile.NODE_COPY.file_name
+MAX_NODE_FILE_SIZE: Final = DeclaredFile.NODE.limit
 
 T = TypeVar("T")
 
@@ -83,5 +84,5 @@ def _check_symlink(data: Path) -> None:
 def hide_from_git(data: Path) -> None:
     """Keep Git from committing a data directory inside a repository, since it has secrets and private modules."""
     # Ignore errors: the file may already exist, or the disk may be full.
-    with contextlib.suppress(OSError), (data / ".gitignore").open("x") as file:
+    with contextlib.suppress(OSError), (data / DeclaredFile.GITIGNORE.file_name).open("x") as file:
         file.write("*\n")

@@ -28,6 +28,7 @@ from p2pmods.base.problems import Problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.config.state.data_directory import make_data_directory
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.secret_files import write_private_json
 from p2pmods.config.values.team_patterns import NO_PATTERNS, check_patterns, overbroad_pattern_error
 from p2pmods.config.values.tickets import Ticket
@@ -48,13 +49,13 @@ if TYPE_CHECKING:
 
     from p2pmods.go.gomod.patterns import Patterns
 
-FILE_NAME: Final = "swarms.json"
-TEAM_DIRECTORY: Final = "rosters"  # It has each team's roster, document and catalogs, as KIND-NAME.json.
+FILE_NAME: Final = DeclaredFile.SWARMS.file_name
+TEAM_DIRECTORY: Final = DeclaredFile.ROSTER.top_name  # It has the files of each team, as KIND-NAME.json.
 MAX_SWARMS: Final = 16  # Each team has its own port, sockets and tasks.
 MAX_ADDRESSES: Final = 4  # peer addresses in an invite
 MAX_TICKET_ADDRESSES: Final = 8  # Any member redeems a ticket, so it lists several.
 MAX_HOST_LENGTH: Final = 125  # characters of a host name in a ticket
-MAX_FILE_SIZE: Final = 128 << 10  # bytes
+MAX_FILE_SIZE: Final = DeclaredFile.SWARMS.limit
 MAX_INVITE_LENGTH: Final = 6000  # characters; an invite has up to 500, plus 3 for every 2 characters of patterns
 MAX_REPLACED_SECRETS: Final = 64  # former secrets of the team in the `swarm` setting that the node recognizes
 _FORMAT: Final = 1

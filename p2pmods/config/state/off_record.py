@@ -8,15 +8,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.state_files import read_json
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.secret_files import write_private_json
-from p2pmods.config.state.setup_record import MAX_FILE_SIZE, parse_setup_record
+from p2pmods.config.state.setup_record import parse_setup_record
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.config.state.setup_record import SetupRecord
 
-FILE_NAME: Final = "off.json"
+FILE_NAME: Final = DeclaredFile.OFF.file_name
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +38,8 @@ def is_off(data: Path) -> bool:
 
 def read_off_record(data: Path) -> OffRecord | None:
     """Return the record, or None if p2pmods is not off. Raises BrokenFile."""
-    return read_json(data / FILE_NAME, MAX_FILE_SIZE, _from_json, hint=f"set up again with `{suggest('team setup')}`")
+    hint = f"set up again with `{suggest('team setup')}`"
+    return read_json(data / FILE_NAME, DeclaredFile.OFF.limit, _from_json, hint=hint)
 
 
 def _from_json(table: dict[str, Any]) -> OffRecord:

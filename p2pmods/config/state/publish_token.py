@@ -6,13 +6,14 @@ import secrets
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.system.state_files import BrokenFile, read_json
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.secret_files import write_data_file
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-FILE_NAME: Final = "publish.json"
-MAX_FILE_SIZE: Final = 4 << 10
+FILE_NAME: Final = DeclaredFile.PUBLISH.file_name
+MAX_FILE_SIZE: Final = DeclaredFile.PUBLISH.limit
 
 
 def read_publish_token(data: Path) -> str | None:

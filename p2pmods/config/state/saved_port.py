@@ -5,11 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.system.files import read_regular
+from p2pmods.config.state.declared_files import DeclaredFile
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-LISTEN_PORT_FILE: Final = "listen.port"  # It exists only if the node has left the default port.
+LISTEN_PORT_FILE: Final = DeclaredFile.LISTEN_PORT.file_name  # It exists only if the node has left the default port.
 
 
 def read_port(file: Path) -> int | None:

@@ -12,13 +12,14 @@ from p2pmods.base.errors import UserError
 from p2pmods.base.system.file_watch import Reloading
 from p2pmods.base.system.state_files import read_json
 from p2pmods.config.state.broken_files import read_or_tolerate
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.secret_files import write_data_file
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-FILE_NAME: Final = "setup.json"
-MAX_FILE_SIZE: Final = 256 << 10
+FILE_NAME: Final = DeclaredFile.SETUP.file_name
+MAX_FILE_SIZE: Final = DeclaredFile.SETUP.limit
 TOKEN_PATTERN: Final = "[0-9a-f]{32}"  # noqa: S105  # the regular expression for a result of `new_strict_token`
 
 

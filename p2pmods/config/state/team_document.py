@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.base.errors import problem_of
 from p2pmods.base.system.state_files import BrokenFile, read_json
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.joined_swarms import TEAM_DIRECTORY
 from p2pmods.config.state.secret_files import write_private_json
 from p2pmods.config.values.team_policy import TeamPolicy, parse_policy
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from p2pmods.config.state.joined_swarms import PrivateSwarm
 
 DIRECTORY: Final = TEAM_DIRECTORY
-MAX_FILE_SIZE: Final = 16 << 20  # bytes
+MAX_FILE_SIZE: Final = DeclaredFile.TEAM_DOCUMENT.limit
 _UNUSABLE: Final = "the saved policy is damaged, or is from a newer release"
 
 
@@ -115,12 +116,12 @@ def _with_policy(document: SavedDocument, table: Any) -> SavedDocument:
 
 
 def document_path(data: Path, name: str) -> Path:
-    return data / DIRECTORY / f"document-{name}.json"
+    return data / DeclaredFile.TEAM_DOCUMENT.file_name.format(name)
 
 
 def policy_copy_path(data: Path, name: str) -> Path:
     """The name must not end in `.json`, or a release that leaves the file behind would take it for another team's."""
-    return data / DIRECTORY / f"policy-{name}.bak"
+    return data / DeclaredFile.TEAM_POLICY.file_name.format(name)
 
 
 def read_policy_copy(data: Path, name: str) -> SavedDocument | None:
@@ -130,7 +131,7 @@ def read_policy_copy(data: Path, name: str) -> SavedDocument | None:
         return _with_policy(SavedDocument(name, bytes.fromhex(table["id"]), b"", None), table)
 
     try:
-        copy = read_json(policy_copy_path(data, name), MAX_FILE_SIZE, parse)
+        copy = read_json(policy_copy_path(data, name), DeclaredFile.TEAM_POLICY.limit, parse)
     except BrokenFile:
         return None
     return copy if copy is not None and copy.policies else None

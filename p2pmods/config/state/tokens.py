@@ -18,15 +18,16 @@ from p2pmods.base.errors import UserError
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.files import copy_access, edit_lock, write_atomic
 from p2pmods.base.system.state_files import DamagedFile, Invalid, read_json
+from p2pmods.config.state.declared_files import DeclaredFile
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
-FILE_NAME: Final = "tokens.json"
+FILE_NAME: Final = DeclaredFile.TOKENS.file_name
 PREFIX: Final = "p2pmods_"  # lets people and secret scanners recognize a token
 API_TOKEN_NAME: Final = "api_token"  # noqa: S105 - stands for that setting in logs, so no token may have this name
-MAX_FILE_SIZE: Final = 4 << 20  # bytes
+MAX_FILE_SIZE: Final = DeclaredFile.TOKENS.limit
 MAX_TOKENS: Final = 10_000
 LOCK_TIMEOUT: Final = 30.0  # seconds
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")

@@ -1,4 +1,4 @@
-"""Validate and display machine names, and read DATA/names.json, which saves the names that peers announced."""
+"""Validate and display machine names."""
 
 from __future__ import annotations
 
@@ -8,15 +8,11 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError, printable
 from p2pmods.base.suggested_commands import suggest
-from p2pmods.base.system.state_files import BrokenFile, read_json
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
-    from pathlib import Path
 
-FILE_NAME: Final = "names.json"
 MAX_NAME_LENGTH: Final = 63  # characters, the limit for a DNS label
-MAX_FILE_SIZE: Final = 1 << 20  # bytes; enough for 1024 escaped names
 SHORT_ID_LENGTH: Final = 8  # characters of a node ID; enough to distinguish a few thousand nodes
 MIN_REVOKED_PREFIX: Final = 4  # characters of an ID that `swarm rotate --without` accepts
 _MARKUP: Final = frozenset('<>&"\\')
@@ -37,18 +33,6 @@ def name_from_hostname(host: str) -> str:
     label = host.partition(".")[0][:MAX_NAME_LENGTH]
     name = "".join(c if is_machine_name(c) else "-" for c in label).strip("-")
     return "" if name.isdigit() or name.lower() == "localhost" else name
-
-
-def read_names(data: Path) -> dict[str, str]:
-    """Return the saved names by node ID, or an empty dict if the file is missing or corrupt."""
-    try:
-        return read_json(data / FILE_NAME, MAX_FILE_SIZE, _valid_names) or {}
-    except BrokenFile:
-        return {}
-
-
-def _valid_names(saved: Mapping[str, str]) -> dict[str, str]:
-    return {node: name for node, name in saved.items() if is_machine_name(name)}
 
 
 def short_id(node: str) -> str:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.errors import UserError
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.util.addresses import parse_ip
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.saved_port import read_port
 from p2pmods.config.values.values import PEER_PORT, Address
 from p2pmods.store.datadir import fs
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-PORT_FILE: Final = "peer.port"  # in the data directory
+PORT_FILE: Final = DeclaredFile.PEER_PORT.file_name  # in the data directory
 BACKLOG: Final = 1024
 MAX_BIND_ATTEMPTS: Final = 16  # free TCP ports tried in search of one whose UDP port is free too
 

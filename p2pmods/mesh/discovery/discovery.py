@@ -341,8 +341,7 @@ class Discovery:
             return
         met = [KnownPeer(node_id, endpoints) for node_id, endpoints in reversed(self._met.items()) if endpoints]
         others = [member for node_id, member in self._remembered.items() if node_id not in self._met]
-        save_or_log(self._sources.remembered, [*met, *others])
-        self._is_saved = True
+        self._is_saved = save_or_log(self._sources.remembered, [*met, *others])
         self._unsaved = trio.Event()
 
 

@@ -10,6 +10,7 @@ import structlog
 
 from p2pmods.base.errors import MalformedData, StoreError
 from p2pmods.base.system.files import open_for_reading
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.protocol.identity.records import MAX_ENDPOINTS, Endpoint
 from p2pmods.protocol.membership.messages import check_node_id
 from p2pmods.protocol.wire.codec import MAX_MESSAGE, at_most, decode_part, encode_part, part
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 MAX_MEMBERS: Final = 128
-_DIRECTORY: Final = "members"
+_DIRECTORY: Final = DeclaredFile.MEMBERS.file_name
 _TAG: Final = re.compile(r"[a-z0-9]{1,64}")
 
 log = structlog.get_logger()
@@ -77,9 +78,11 @@ class KnownPeers:
             fs.write_atomic(self.path, data, scratch=self._layout.tmp, is_synced=False)
 
 
-def save_or_log(remembered: KnownPeers, members: Iterable[KnownPeer]) -> None:
-    """Save `members`. Only log a failure, because the node works without the file."""
+def save_or_log(remembered: KnownPeers, members: Iterable[KnownPeer]) -> bool:
+    """Save `members`, and return whether that worked. The node works without the file."""
     try:
         remembered.write(members)
     except StoreError as error:
         log.warning("failed to save peer addresses", reason=str(error))
+        return False
+    return True

@@ -9,14 +9,15 @@ from __future__ import annotations
 import socket
 from typing import TYPE_CHECKING, Final
 
-import structlog
 import trio
 
 from p2pmods import __version__
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.util.bounded_dict import BoundedDict
-from p2pmods.config.state.secret_files import write_private_json
-from p2pmods.config.values.machine_labels import FILE_NAME, name_from_hostname, read_names, unambiguous_names
+from p2pmods.config.state.declared_files import DeclaredFile
+from p2pmods.config.state.saved_names import parse_names
+from p2pmods.config.state.state_file import StateFile
+from p2pmods.config.values.machine_labels import name_from_hostname, unambiguous_names
 from p2pmods.mesh.messages import Identify
 
 if TYPE_CHECKING:
@@ -32,8 +33,6 @@ DIAL_INTERVAL: Final = 2.0  # seconds between dials of members whose names are u
 SAVE_DELAY: Final = 0.25  # seconds; batches the names of nodes that arrive together into one write
 STARTUP_DELAY: Final = 60.0  # seconds after the start during which no link is opened just to learn a name
 
-log = structlog.get_logger()
-
 
 def own_name(setting: str | None) -> str:
     """Return this machine's name, given the `name` setting."""
@@ -45,11 +44,11 @@ class MachineNames:
 
     def __init__(self, data: Path, name: str | None) -> None:
         """Load the saved names from `data`. `name` is the setting: None for the host name, or "" for no name."""
-        self._data = data
+        self.file = StateFile(data, DeclaredFile.NAMES)
         self._setting = name
         self.unsaved = trio.Event()
         self._names: BoundedDict[str, str] = BoundedDict(MAX_NODES)
-        self._names.update(read_names(data))
+        self._names.update(self.file.load(parse_names) or {})
         self._versions: BoundedDict[str, str] = BoundedDict(MAX_NODES)
 
     @property
@@ -69,10 +68,7 @@ class MachineNames:
         if self.unsaved.is_set():
             self.unsaved = trio.Event()
             named = {node: name for node, name in self._names.items() if name}
-            try:
-                await trio.to_thread.run_sync(write_private_json, self._data / FILE_NAME, named)
-            except OSError as error:
-                log.debug("failed to save machine names", reason=str(error))
+            await trio.to_thread.run_sync(self.file.save, named)
 
     def knows(self, node: str) -> bool:
         """Return whether `node` has ever sent a name, or has identified itself without one during this run."""

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
-from p2pmods.base.system.state_files import BrokenFile, read_json
-from p2pmods.config.state.secret_files import write_private_json
+from p2pmods.config.state.declared_files import DeclaredFile
+from p2pmods.config.state.state_file import StateFile
 from p2pmods.config.state.team_document import DIRECTORY
 from p2pmods.config.values.machine_labels import is_machine_name
 from p2pmods.protocol.identity.records import Endpoint
@@ -33,13 +33,11 @@ from p2pmods.protocol.membership.messages import (
     MAX_ROSTER,
     RosterEntry,
 )
-from p2pmods.store.datadir.fs import make_directories
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Sequence
     from pathlib import Path
 
-MAX_FILE_SIZE: Final = 1 << 20  # bytes
 MEMBER_TTL: Final = 90 * 86400  # seconds after which a member that has not been seen expires
 FORMER_SECRET_TTL: Final = 30 * 86400  # seconds after a rotation during which members can catch up
 LAST_SEEN_SAVE_INTERVAL: Final = 86400  # seconds; a running node saves no more often just to update `last_seen`
@@ -172,12 +170,12 @@ def _most_recent(members: dict[str, Member], count: int) -> dict[str, Member]:
 
 def roster_path(data: Path, name: str) -> Path:
     """Return the file of the team `name`. The prefix avoids names that Windows reserves, such as `aux`."""
-    return data / DIRECTORY / f"team-{name}.json"
+    return data / DeclaredFile.ROSTER.file_name.format(name)
 
 
 def catalogs_path(data: Path, name: str) -> Path:
     """Return the file with the projects that the members of the team `name` have announced."""
-    return data / DIRECTORY / f"catalogs-{name}.json"
+    return data / DeclaredFile.CATALOGS.file_name.format(name)
 
 
 def has_catalogs(data: Path) -> bool:
@@ -187,7 +185,16 @@ def has_catalogs(data: Path) -> bool:
     return False
 
 
+def roster_file(data: Path, swarm: Swarm) -> StateFile:
+    return StateFile(data, DeclaredFile.ROSTER, swarm.name)
+
+
 def read_roster(data: Path, swarm: Swarm) -> Roster:
+    """Like `load_roster`, for a caller that does not save it."""
+    return load_roster(roster_file(data, swarm), swarm)
+
+
+def load_roster(file: StateFile, swarm: Swarm) -> Roster:
     """Return the saved roster of `swarm`, or an empty one if the file is missing or damaged.
 
     A roster that was saved for another secret is ignored too, because it may list a member that has been revoked.
@@ -206,11 +213,9 @@ def read_roster(data: Path, swarm: Swarm) -> Roster:
             expired_former=_parse_former(swarm.name, saved.get("expired_former", [])),
         )
 
-    try:
-        return read_json(roster_path(data, swarm.name), MAX_FILE_SIZE, parse) or Roster(swarm)
-    except BrokenFile as error:
-        log.warning("failed to read the team's roster; ignoring it", reason=str(error))
-        return Roster(swarm)
+    roster = file.load(parse)
+    file.log_damage()
+    return roster or Roster(swarm)
 
 
 def _parse_former(name: str, saved: Any) -> list[FormerSecret]:
@@ -230,9 +235,8 @@ def _parse_member(saved: Any) -> tuple[str, Member]:
     raise ValueError("invalid member")
 
 
-def write_roster(data: Path, roster: Roster) -> None:
-    """Save `roster`. Only log a failure, because without the file, offline members merely need a new invite."""
-    path = roster_path(data, roster.swarm.name)
+def write_roster(file: StateFile, roster: Roster) -> None:
+    """Save `roster`, or leave it pending in `file`."""
     table = {
         "tag": roster.swarm.discovery_tag,
         "members": _encode_members(roster.members),
@@ -242,11 +246,8 @@ def write_roster(data: Path, roster: Roster) -> None:
         "expired_former": _encode_former(roster.expired_former),
     }
     roster.is_saved = True
-    try:
-        make_directories(data, path.parent)
-        write_private_json(path, table)
-    except OSError as error:
-        log.warning("failed to save the team's roster", file=str(path), reason=error.strerror or str(error))
+    if problem := file.save(table):
+        log.warning("failed to save the team's roster", reason=problem)
 
 
 def _encode_members(members: dict[str, Member]) -> list[dict[str, Any]]:

@@ -40,7 +40,7 @@ from p2pmods.config.state.team_document import MAX_FILE_SIZE, document_path, pol
 from p2pmods.config.values.machine_labels import MIN_REVOKED_PREFIX, find_member, matching_members
 from p2pmods.config.values.values import SwarmSetting
 from p2pmods.mesh.team.catch_up import CatchUpServer
-from p2pmods.mesh.team.roster import Roster, catalogs_path, read_roster, roster_path, write_roster
+from p2pmods.mesh.team.roster import Roster, catalogs_path, load_roster, roster_file, roster_path, write_roster
 from p2pmods.mesh.team.secret_rotation import (
     collect_rosters,
     connect_member,
@@ -67,6 +67,7 @@ if TYPE_CHECKING:
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.base.reports.rotation import OfflineMember, RosterReport, RotationReport
     from p2pmods.config import Config
+    from p2pmods.config.state.state_file import StateFile
     from p2pmods.mesh.limits import MeshLimits
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
@@ -110,6 +111,7 @@ class _Team:
     """A team's roster, and the servers for its former secrets."""
 
     roster: Roster
+    file: StateFile  # used only by the event loop
     mesh: Mesh | None = None  # the mesh on whose port the servers run
     servers: dict[Swarm, CatchUpServer] = field(default_factory=dict)
     is_switching: bool = False  # whether the team may already have a newer secret than the roster
@@ -151,7 +153,9 @@ class Rotation:
             path = path_of(self._data, name)
             if namesake is None or not _belongs_to(path, namesake):
                 with suppress(OSError):
-                    path.unlink()
+                    path.unlink(missing_ok=True)
+                    for backup in path.parent.glob(f"{path.name}.damaged*"):  # It may have secrets too.
+                        backup.unlink()
 
     def report(self, swarm: SwarmSetting) -> RosterReport:
         """Return the keys that the roster adds to the report of a swarm. There are none for the public swarm."""
@@ -174,7 +178,8 @@ class Rotation:
         team = self._state.get(swarm.name)
         if team is None or not (team.roster.swarm == swarm or team.is_switching):
             self._unload(swarm.name)
-            team = self._state[swarm.name] = _Team(read_roster(self._data, swarm))
+            file = roster_file(self._data, swarm)
+            team = self._state[swarm.name] = _Team(load_roster(file, swarm), file)
         return team
 
     def _unload(self, name: str) -> None:
@@ -222,7 +227,8 @@ class Rotation:
         finally:
             for team in self._state.values():
                 if team.roster.members or not team.roster.is_saved:  # `last_seen` may be newer than the file's.
-                    write_roster(self._data, team.roster)
+                    write_roster(team.file, team.roster)
+                team.file.flush()
 
     def _update(self, team: _Team) -> None:
         """Refresh and save the team's roster, and run one server for each of its former secrets."""
@@ -232,7 +238,8 @@ class Rotation:
             _refresh(roster, mesh)
         roster.expire(now=time.time())
         if not roster.is_saved:
-            write_roster(self._data, roster)
+            write_roster(team.file, roster)
+        team.file.flush()
         wanted = [entry.swarm for entry in roster.former if mesh is not None and not mesh.team_id]
         for former in list(team.servers):
             if mesh is not team.mesh or former not in wanted:

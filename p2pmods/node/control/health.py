@@ -460,7 +460,7 @@ def _peer_versions(report: StatusReport) -> Iterator[Finding]:
 
 
 def damaged_project_list() -> Finding:
-    text = "projects.json was damaged and has lost its `--local` marks, so only projects that you add are announced"
+    text = "projects.json was damaged or deleted, with its `--local` marks, so only added projects are announced"
     advice = f"run `{suggest('projects add')}` in each project, with `--local` to hide it from your team"
     return failed("projects", text, advice)
 

@@ -9,6 +9,7 @@ import os
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import MalformedData, StoreError
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.protocol.identity.key import format_key, node_id, parse_key
 from p2pmods.store.datadir import fs
 
@@ -17,8 +18,8 @@ if TYPE_CHECKING:
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-FILE_NAME: Final = "identity.key"
-_MAX_SIZE: Final = 1024
+FILE_NAME: Final = DeclaredFile.IDENTITY.file_name
+_MAX_SIZE: Final = DeclaredFile.IDENTITY.limit
 
 
 def load_or_create(data: Path, seed: bytes) -> Ed25519PrivateKey:

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import InvalidPath, InvalidVersion
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, unescape_path, unescape_version
 
@@ -31,35 +32,35 @@ class Layout:
 
     @property
     def modules(self) -> Path:
-        return self.data / "modules"
+        return self.data / DeclaredFile.MODULES.file_name
 
     @property
     def tmp(self) -> Path:
-        return self.data / "tmp"
+        return self.data / DeclaredFile.TMP.file_name
 
     @property
     def clones(self) -> Path:
-        return self.data / "clones"
+        return self.data / DeclaredFile.CLONES.file_name
 
     @property
     def quarantine(self) -> Path:
-        return self.data / "quarantine"
+        return self.data / DeclaredFile.QUARANTINE.file_name
 
     @property
     def evidence(self) -> Path:
-        return self.data / "evidence"
+        return self.data / DeclaredFile.EVIDENCE.file_name
 
     @property
     def pinned(self) -> Path:
-        return self.data / "pinned"
+        return self.data / DeclaredFile.PINNED.file_name
 
     @property
     def sumdb(self) -> Path:
-        return self.data / "sumdb"
+        return self.data / DeclaredFile.SUMDB.file_name
 
     @property
     def index(self) -> Path:
-        return self.data / "index.sqlite"
+        return self.data / DeclaredFile.INDEX.file_name
 
     @property
     def index_is_behind(self) -> Path:
@@ -68,7 +69,7 @@ class Layout:
 
     @property
     def audit(self) -> Path:
-        return self.data / "audit.jsonl"
+        return self.data / DeclaredFile.AUDIT.file_name
 
     def file(self, key: FileKey) -> Path:
         return Path(self.file_name(key))

@@ -19,7 +19,7 @@ from p2pmods.base.errors import StoreError, StoreInUse, UserError, printable
 from p2pmods.base.suggested_commands import command_line
 from p2pmods.base.system.files import hand_over
 from p2pmods.config.state.data_directory import ensure_directory, hide_from_git, read_node_json
-from p2pmods.config.state.declared_files import BEHIND_SUFFIX, DeclaredFile
+from p2pmods.config.state.declared_files import DeclaredFile, known_names
 from p2pmods.store.datadir import fs
 from p2pmods.store.datadir.layout import Layout
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-FILE_NAME: Final = "lock"
+FILE_NAME: Final = DeclaredFile.LOCK.file_name
 
 
 class LockTaken(Exception):
@@ -125,21 +125,9 @@ class _DescriptorLock:
             self._descriptor = -1
 
 
-_PID_FILE: Final = "lock.pid"  # separate from the lock file, because Windows does not allow reading a locked file
-_DECLARED_NAMES: Final = "|".join(re.escape(declared.file_name) for declared in DeclaredFile)
-# Names that p2pmods creates in the data directory. docs/reference/interfaces.md describes each.
-_KNOWN_NAMES: Final = re.compile(
-    "modules|pinned|witnesses|sumdb|evidence|quarantine|leases|members|rosters|swarms|containers|clones|tmp|lock"
-    r"|index\..*|audit(\.old)?\.jsonl|\.?config\.toml(\.[0-9a-f]{16}|\.lock)?|\.?identity\.key(\.[0-9a-f]{16})?"
-    r"|lock\.pid|service\.(log|starts)|replicate\.hinted|\.?last-copies\.sum(\.[0-9a-f]{16})?"
-    r"|\.?(build-cache|cache-history|go-private|names|node|off|projects|publish|seed|service|setup|swarms|vanished)"
-    r"\.json(\.[0-9a-f]{16})?"
-    rf"|\.?({_DECLARED_NAMES})(\.[0-9a-f]{{16}}|{re.escape(BEHIND_SUFFIX)})?"
-    r"|node\.([0-9]+|leaving)|\.?node\.copy(\.[0-9a-f]{16})?|[a-z-]+\.json\.damaged[0-9]*"
-    r"|compiled\.sqlite(-journal)?|home|\.gitignore|peer\.port|\.?listen\.port(\.[0-9a-f]{16})?"
-    r"|\.?projects\.journal(\.[0-9a-f]{16})?"
-    r"|\.?tokens\.json(\.[0-9a-f]{16}|\.lock)?"
-)
+# It is separate from the lock file, because Windows does not allow reading a locked file.
+_PID_FILE: Final = DeclaredFile.LOCK_OWNER.file_name
+_KNOWN_NAMES: Final = known_names()
 # Names that file managers, file systems and editors of config.toml leave in any directory.
 _CLUTTER: Final = re.compile(
     r"\.DS_Store|\._.+|\.localized|Icon\r|\.directory|(?i:(eh)?thumbs\.db|desktop\.ini)|\.(nfs|fuse_hidden)[0-9a-f]+"

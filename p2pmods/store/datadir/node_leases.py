@@ -14,12 +14,13 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError
 from p2pmods.config.state.data_directory import make_data_directory
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.store.datadir.fs import fallback_directory, is_private_directory, is_unwritable_error
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-LEASES_DIR: Final = "leases"
+LEASES_DIR: Final = DeclaredFile.LEASES.file_name
 STALE_LEASE_AGE: Final = 60.0  # seconds; a newer unlocked lease file may be about to be locked
 
 

@@ -2,24 +2,16 @@
 
 from __future__ import annotations
 
-import json
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
-import structlog
-
-from p2pmods.base.system.state_files import BrokenFile, read_json
+from p2pmods.config.state.declared_files import DeclaredFile
+from p2pmods.config.state.state_file import StateFile
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store.datadir import fs
-from p2pmods.store.datadir.layout import Layout
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
-FILE_NAME: Final = "seed.json"
-MAX_FILE_SIZE: Final = 16 << 20  # bytes; enough for more than 16,000 long names
-
-log = structlog.get_logger()
 
 Entry = tuple[FileKey, float]
 
@@ -31,26 +23,18 @@ class SeedFile:
     """
 
     def __init__(self, data: Path) -> None:
-        self._layout = Layout(data)
-
-    @property
-    def path(self) -> Path:
-        return self._layout.data / FILE_NAME
+        self.state = StateFile(data, DeclaredFile.SEED, is_synced=False)
 
     def read(self) -> tuple[int, list[Entry]]:
         """Return the number of copied files and the queue, or `(0, [])` if the file is missing or corrupt."""
-        try:
-            return read_json(self.path, MAX_FILE_SIZE, _parse) or (0, [])
-        except BrokenFile as error:
-            log.warning("failed to read the seed's copy queue; starting with an empty one", reason=str(error))
-            return 0, []
+        saved = self.state.load(_parse)
+        self.state.log_damage()
+        return saved or (0, [])
 
     def write(self, copied: int, waiting: Iterable[Entry]) -> None:
-        """Replace the file. Blocks. Raises StoreError."""
+        """Replace the file, or leave that pending. Blocks."""
         items = [[key.module.path, key.module.version, key.kind.value, since] for key, since in waiting]
-        data = json.dumps({"copied": copied, "waiting": items}, separators=(",", ":")).encode()
-        with fs.as_store_error("write", self.path):
-            fs.write_atomic(self.path, data, scratch=self._layout.tmp, is_synced=False)
+        self.state.save({"copied": copied, "waiting": items})
 
 
 def _parse(document: Any) -> tuple[int, list[Entry]]:

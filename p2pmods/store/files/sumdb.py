@@ -37,6 +37,7 @@ from p2pmods.base.concurrency.supervision import stop_if_cancelled
 from p2pmods.base.errors import MalformedData, StoreError, SumdbSecurityError, printable
 from p2pmods.base.system.files import sync_directory, write_atomic
 from p2pmods.base.system.state_files import BrokenFile, read_json
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.go.sumdb.note import MAX_NOTE, Verifier
 from p2pmods.go.sumdb.record_dating import MAX_GROWTH, LogGrowth, format_growth, parse_growth
 from p2pmods.go.sumdb.records import MAX_LOOKUP, lookup_path
@@ -185,11 +186,11 @@ class SumdbFiles(SumdbDirectory):
     def __init__(self, data: Path, name: str, *, clock: Callable[[], float] = time.time) -> None:
         if not _NAME.fullmatch(name):
             raise StoreError(f"invalid checksum database name {printable(name)!r}")
-        super().__init__(data / "modules" / "sumdb" / name)
+        super().__init__(data / DeclaredFile.MODULES.file_name / "sumdb" / name)
         self._data = data
-        self._private = data / "sumdb" / name
-        self._evidence = data / "evidence"
-        self._temporary = data / "tmp"
+        self._private = data / DeclaredFile.SUMDB.file_name / name
+        self._evidence = data / DeclaredFile.EVIDENCE.file_name
+        self._temporary = data / DeclaredFile.TMP.file_name
         self._clock = clock
         self._unsaved_lock = threading.Lock()
         self._unsaved: dict[Path, bytes] = {}

@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import MalformedData, StoreError
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.protocol.transfer.witness_messages import MAX_WITNESSES, Witness
 from p2pmods.protocol.wire.codec import MAX_MESSAGE, decode_part, encode_part, part
 from p2pmods.store.datadir import fs
@@ -48,7 +49,7 @@ class WitnessFiles:
     """The directory of records. Every method blocks briefly."""
 
     def __init__(self, layout: Layout, side_tables: SideTables) -> None:
-        self._directory = layout.data / "witnesses"
+        self._directory = layout.data / DeclaredFile.WITNESSES.file_name
         self._tmp = layout.tmp
         self._lock = threading.Lock()
         if not self._directory.exists():

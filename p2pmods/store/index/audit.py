@@ -29,6 +29,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.store.datadir import fs
 from p2pmods.store.trust.evidence import Source, evidence_to_json, source_to_json
 
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
     from p2pmods.go.gomod.module import FileKey, ModuleVersion
     from p2pmods.store.types import StoredFile
 
-OLD_LOG_NAME: Final = "audit.old.jsonl"
+OLD_LOG_NAME: Final = DeclaredFile.OLD_AUDIT.file_name
 TOKEN_CHANGES: Final = ("token_created", "token_revoked", "token_loaded", "token_removed")
 TOKEN_USE_INTERVAL: Final = 3600.0  # seconds before the same token, event and file are logged again
 MAX_TOKEN_USES: Final = 20_000  # how many of those are remembered

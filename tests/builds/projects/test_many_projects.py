@@ -14,11 +14,11 @@ import pytest
 from p2pmods.builds.projects import follower, project_read_threads
 from p2pmods.builds.projects.git import commits
 from p2pmods.builds.projects.known import projects_file
-from p2pmods.builds.projects.known.projects_file import FILE_NAME, JOURNAL_NAME
 from p2pmods.builds.projects.known.registry import BuildSettings, Committed, Projects
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
 from p2pmods.builds.projects.requirements.needs import Needs
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.values.private_lists import PrivateLists
 from p2pmods.go.gocmd.project import GoFiles
 from p2pmods.go.gomod.patterns import Patterns
@@ -90,7 +90,7 @@ def test_list_is_written_once_for_many_changes_and_equal_needs_stay_one_object(t
     assert start(tmp_path).all() == projects.all()
     for known in (projects.all(), start(tmp_path).all()):
         assert len({id(some) for project in known for some in project.lists.values() if some}) == 3
-    entries = json.loads((tmp_path / FILE_NAME).read_text())["projects"]
+    entries = json.loads((tmp_path / DeclaredFile.PROJECTS.file_name).read_text())["projects"]
     assert [bool(entry["listed"]) for entry in entries] == [False] * 9 + [True] * 4
 
 
@@ -100,7 +100,11 @@ def test_crash_loses_no_project_no_choice_and_no_private_pattern(tmp_path, seed)
         described = [(item.id, item.settings, item.is_added, item.is_local, item.location) for item in known.all()]
         return set(described), known.exclusions.items
 
-    chance, projects, journal = random.Random(seed), start(tmp_path), tmp_path / JOURNAL_NAME
+    chance, projects, journal = (
+        random.Random(seed),
+        start(tmp_path),
+        tmp_path / DeclaredFile.PROJECTS_JOURNAL.file_name,
+    )
     with projects.batch():
         for _ in range(25):
             before = journal.read_bytes() if journal.exists() else b""

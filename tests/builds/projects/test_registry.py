@@ -7,10 +7,10 @@ import json
 import pytest
 
 from p2pmods.base.errors import UserError
-from p2pmods.builds.projects.known.projects_file import FILE_NAME
 from p2pmods.builds.projects.known.registry import MAX_MODES, BuildSettings, Committed, Projects
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.projects.requirements.needs import Needs
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.values.private_lists import PrivateLists
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gomod.patterns import Patterns
@@ -104,13 +104,13 @@ def test_everything_survives_a_restart_except_the_proxy_that_may_have_a_password
     )
     before = machine.projects.all()
     assert machine.restart().all() == before
-    assert "secret" not in (machine.home / FILE_NAME).read_text()
+    assert "secret" not in (machine.home / DeclaredFile.PROJECTS.file_name).read_text()
 
 
 def test_list_of_data_format_1_is_read(machine):
     recent = {"directory": machine.path("new"), "at": machine.now, "needs": [["example.org/widget", "v1.0.0", "zip"]]}
     older = {"directory": machine.path("old"), "at": machine.now, "needs": [], "zips": "example.org/widget@v1.0.0"}
-    (machine.home / FILE_NAME).write_text(json.dumps([older, {**recent, "zips": None}]))
+    (machine.home / DeclaredFile.PROJECTS.file_name).write_text(json.dumps([older, {**recent, "zips": None}]))
     machine.restart().use(machine.path("third"), PLAIN)
     users = [project.directory for project in machine.restart().all() if Need(WIDGET.name) in project.build]
     assert users == [machine.path("new"), machine.path("old")]
@@ -157,9 +157,9 @@ def test_way_of_building_lasts_until_it_expires(machine):
 
 def test_project_that_was_saved_without_modes_keeps_its_plain_build(machine):
     machine.projects.use(machine.path("shop"), PLAIN, NEEDS)
-    saved = json.loads((machine.home / FILE_NAME).read_text())
+    saved = json.loads((machine.home / DeclaredFile.PROJECTS.file_name).read_text())
     del saved["projects"][0]["modes"], saved["projects"][0]["problem"]
-    (machine.home / FILE_NAME).write_text(json.dumps(saved))
+    (machine.home / DeclaredFile.PROJECTS.file_name).write_text(json.dumps(saved))
     machine.restart().use(machine.path("shop"), PLAIN, Needs(), BuildMode(mod="vendor"))
     (project,) = machine.projects.all()
     assert (project.modes, project.build) == ((BuildMode(), BuildMode(mod="vendor")), (WIDGET,))

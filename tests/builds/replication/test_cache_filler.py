@@ -14,11 +14,11 @@ import pytest
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.builds.projects.go_cache import cache_history
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.replication import cache_filler
 from p2pmods.builds.replication.cache_filler import CacheFiller
 from p2pmods.config.state import off_record
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.go.gocmd.arguments import GoCommand
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
@@ -203,7 +203,7 @@ async def test_what_the_user_has_deleted_stays_deleted(world, cluster, cache, se
     choices = random.Random(seed)
     world.limits = replace(world.limits, projects=replace(QUICK, poll_interval=0.03))
     node = await start_alone(cluster, cache)
-    history = node.node.config.data / cache_history.FILE_NAME
+    history = node.node.config.data / DeclaredFile.CACHE_HISTORY.file_name
     directory = await add_project(world, node, mode=via_git(cache))
     required, deleted = [], set()
 
@@ -253,7 +253,7 @@ async def test_a_version_that_no_project_needed_at_the_time_stays_deleted(world,
     await cluster.stop(node)
     shutil.rmtree(cache.download)
     if is_upgrade:
-        (node.node.config.data / cache_history.FILE_NAME).unlink()
+        (node.node.config.data / DeclaredFile.CACHE_HISTORY.file_name).unlink()
     await start_alone(cluster, cache)
     await settle()
     write_files(directory, project_files(world, LIB))
@@ -370,7 +370,7 @@ def wait_for_filler(world, cluster, monkeypatch):
 async def start_with_copies(world, cluster, cache, *modules):
     """Start a node that has copies of these private versions, and that `go` has never had."""
     node = await start_alone(cluster, cache, environ=WITH_GIT)
-    await wait_until((node.node.config.data / cache_history.FILE_NAME).exists)
+    await wait_until((node.node.config.data / DeclaredFile.CACHE_HISTORY.file_name).exists)
     for module in modules:
         world.publish(module, recorded=False)
     directory = await add_project(world, node, *modules, name="earlier")
@@ -437,7 +437,7 @@ async def test_a_build_with_another_cache_does_not_take_the_usual_one_from_its_p
     other = ModuleCache(world.directory / "other")
     other.directory.mkdir()
     node = await start_alone(cluster, cache)
-    await wait_until((node.node.config.data / cache_history.FILE_NAME).exists)
+    await wait_until((node.node.config.data / DeclaredFile.CACHE_HISTORY.file_name).exists)
     await add_project(world, node, world.publish(LIB, recorded=False), mode=via_git(other))
     await wait_until(lambda: zips(cache) == zips(other) == {LIB})
 

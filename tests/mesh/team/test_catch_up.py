@@ -17,6 +17,7 @@ from p2pmods.mesh.team.roster import (
     MEMBER_TTL,
     Roster,
     read_roster,
+    roster_file,
     roster_path,
     write_roster,
 )
@@ -240,7 +241,7 @@ def test_largest_roster_fits_in_a_message_and_in_its_file(tmp_path: Path) -> Non
     for i, node in enumerate(NODES):
         roster.seen(node, "\U0001f4bb" * 60 + "abc", addresses, now=i)
     assert list(roster.members) == NODES[:0:-1], "the member that was seen longest ago is dropped"
-    write_roster(tmp_path, roster)
+    write_roster(roster_file(tmp_path, roster.swarm), roster)
     assert read_roster(tmp_path, SWARM) == roster
     entries = tuple(RosterEntry(node, b"x" * 63, MAX_ABSENCE) for node in roster.members)
     for message in (
@@ -277,7 +278,7 @@ def test_hostile_name_is_dropped() -> None:
 def test_damaged_or_outdated_roster_admits_nobody(tmp_path: Path, damage: dict[str, object]) -> None:
     roster = Roster(SWARM)
     roster.seen(NODES[0], "ann", (), now=0)
-    write_roster(tmp_path, roster)
+    write_roster(roster_file(tmp_path, roster.swarm), roster)
     path = roster_path(tmp_path, SWARM.name)
     path.write_text(json.dumps(json.loads(path.read_text()) | damage))
     assert read_roster(tmp_path, SWARM) == Roster(SWARM)

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.builds.projects.known import projects_file
 from p2pmods.builds.projects.limits import ProjectLimits
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node.api.dashboard import STATIC_FILES, DashboardKeys
 from p2pmods.node.api.limits import ApiLimits
@@ -265,6 +265,6 @@ async def test_only_the_newest_projects_are_remembered(world: World, tmp_path: P
 @pytest.mark.parametrize("content", [b"", b"{}", b"[{}]", b'[{"directory": 1, "at": 0, "needs": [["x"]]}]'])
 async def test_damaged_project_list_is_reset(world: World, tmp_path: Path, content: bytes) -> None:
     (tmp_path / "node").mkdir()
-    (tmp_path / "node" / projects_file.FILE_NAME).write_bytes(content)
+    (tmp_path / "node" / DeclaredFile.PROJECTS.file_name).write_bytes(content)
     async with world.node() as node:
         assert (await node.control("GET", "projects"))["projects"] == []

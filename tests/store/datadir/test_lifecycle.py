@@ -20,6 +20,7 @@ import trio
 
 from p2pmods.base.errors import StoreError
 from p2pmods.config.policy.marks import VersionRefused
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.publish_token import ensure_publish_token
 from p2pmods.store.datadir import fs, lifecycle
 from p2pmods.store.datadir.node_leases import NodeLease
@@ -354,5 +355,6 @@ def test_a_directory_with_every_state_file_in_the_source_can_be_deleted(tmp_path
     for source in Path(lifecycle.__file__).parents[2].rglob("*.py"):
         for name in re.findall(r'FILE_NAME: Final = "([a-z.-]+)"', source.read_text("utf-8")):
             (tmp_path / name).touch()
-    assert (tmp_path / "projects.json").exists()
+    for declared in DeclaredFile:
+        (tmp_path / declared.top_name).touch()
     assert lifecycle.reason_not_to_delete(tmp_path) is None

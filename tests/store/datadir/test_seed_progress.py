@@ -7,9 +7,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.base.errors import StoreError
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store.datadir import seed_progress
 from p2pmods.store.datadir.seed_progress import SeedFile
 
 if TYPE_CHECKING:
@@ -33,7 +32,7 @@ def test_queue_round_trips(file: SeedFile) -> None:
     file.write(7, ENTRIES)
     file.write(8, ENTRIES)
     assert file.read() == (8, ENTRIES)
-    file.path.write_text(json.dumps(GOOD))
+    file.state.path.write_text(json.dumps(GOOD))
     assert file.read() == (3, ENTRIES[:1])
 
 
@@ -59,17 +58,18 @@ def test_queue_round_trips(file: SeedFile) -> None:
     ],
 )
 def test_corrupt_file_is_read_as_empty(file: SeedFile, text: str) -> None:
-    file.path.write_text(text, "utf-8")
+    file.state.path.write_text(text, "utf-8")
     assert file.read() == (0, [])
 
 
 def test_oversized_file_is_read_as_empty(file: SeedFile) -> None:
-    file.path.write_text(" " * seed_progress.MAX_FILE_SIZE + json.dumps(GOOD))
+    file.state.path.write_text(" " * DeclaredFile.SEED.limit + json.dumps(GOOD))
     assert file.read() == (0, [])
 
 
-def test_write_failure_raises_store_error(file: SeedFile) -> None:
-    file.path.mkdir()
-    with pytest.raises(StoreError, match=r"seed\.json"):
-        file.write(1, ENTRIES)
-    assert file.read() == (0, [])
+def test_failed_write_stays_pending(file: SeedFile) -> None:
+    file.state.path.mkdir()
+    file.write(1, ENTRIES)
+    file.state.path.rmdir()
+    assert file.state.flush() is None
+    assert file.read() == (1, ENTRIES)

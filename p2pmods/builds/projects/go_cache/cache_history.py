@@ -11,16 +11,13 @@ any file that the working trees need. A missing or damaged history is replaced o
 from __future__ import annotations
 
 import os
-from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-import structlog
-
 from p2pmods.base.system.files import modified_at
-from p2pmods.base.system.state_files import BrokenFile, read_json
-from p2pmods.config.state.secret_files import write_private_json
+from p2pmods.config.state.declared_files import DeclaredFile
+from p2pmods.config.state.state_file import StateFile
 from p2pmods.go.gomod.module import FileKind
 
 if TYPE_CHECKING:
@@ -30,12 +27,8 @@ if TYPE_CHECKING:
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.store.module_cache import ModuleCache
 
-FILE_NAME: Final = "cache-history.json"
-MAX_FILE_SIZE: Final = 64 << 20  # bytes; about a million files
 MAX_CACHES: Final = 256  # Beyond this, the files of the oldest cache count for every cache.
 _SENTINEL_KEY: Final = "witness"  # in the saved history
-
-log = structlog.get_logger()
 
 
 class _Sentinel(NamedTuple):
@@ -84,8 +77,9 @@ class CacheHistory:
     """
 
     def __init__(self, data: Path, assumed: Callable[[], Iterable[str]]) -> None:
-        self._file = data / FILE_NAME
-        saved = _read(self._file)
+        self._file = StateFile(data, DeclaredFile.CACHE_HISTORY)
+        saved = self._file.load(_parse)
+        self._file.log_damage()
         self._anywhere, self._records = saved or (set(assumed()), {})
         self._saved_state = self._state() if saved else None
 
@@ -101,6 +95,9 @@ class CacheHistory:
 
     def save(self) -> None:
         """Write the history if it has changed. Raises OSError."""
+        if self._file.is_held and (saved := self._file.load(_parse)):
+            anywhere, records = saved
+            self._anywhere.update(anywhere, *(record.files for record in records.values()))
         state = self._state()
         if state == self._saved_state:
             return
@@ -108,22 +105,13 @@ class CacheHistory:
             directory: {"files": sorted(record.files), _SENTINEL_KEY: record.sentinel}
             for directory, record in self._records.items()
         }
-        write_private_json(self._file, {"anywhere": sorted(self._anywhere), "caches": caches})
+        if problem := self._file.save({"anywhere": sorted(self._anywhere), "caches": caches}):
+            raise OSError(problem)
         self._saved_state = state
 
     def _state(self) -> object:
         """Return a value that changes with the history, whose sets only grow."""
         return [(directory, len(record.files), record.sentinel) for directory, record in self._records.items()]
-
-
-def _read(file: Path) -> tuple[set[str], dict[str, CacheRecord]] | None:
-    try:
-        return read_json(file, MAX_FILE_SIZE, _parse)
-    except BrokenFile as error:
-        log.warning("failed to read the history of Go's module cache; starting a new one", reason=str(error))
-        with suppress(OSError):
-            error.back_up()
-        return None
 
 
 def _parse(saved: Any) -> tuple[set[str], dict[str, CacheRecord]]:

@@ -14,10 +14,8 @@ from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-import structlog
-
 from p2pmods.base.system.files import open_file, pwrite, read_regular, sync, unlink, write_atomic
-from p2pmods.base.system.state_files import BrokenFile, read_json
+from p2pmods.base.system.state_files import read_json
 from p2pmods.builds.projects.git.location import Location
 from p2pmods.builds.projects.known.exclusions import Exclusion, Exclusions
 from p2pmods.builds.projects.known.known_project import (
@@ -28,6 +26,8 @@ from p2pmods.builds.projects.known.known_project import (
     KnownProject,
 )
 from p2pmods.builds.projects.known.privacy_hints import PrivacyHints
+from p2pmods.config.state.declared_files import DeclaredFile
+from p2pmods.config.state.state_file import StateFile
 from p2pmods.config.values.private_lists import decode_lists, encode_lists
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gomod.go_line import GoLine
@@ -44,15 +44,9 @@ from p2pmods.protocol.replication.needs import (
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-FILE_NAME: Final = "projects.json"
-JOURNAL_NAME: Final = "projects.journal"
-MAX_FILE_SIZE: Final = 512 << 20  # bytes
-MAX_JOURNAL_SIZE: Final = 16 << 20  # bytes
 # Earlier releases keep only this many projects, and ignore `same_as`. So the newest entries do without it.
 MAX_FULL_ENTRIES: Final = 250
 _NEED_LISTS: Final = ("listed", "build", "fetched", "incoming")
-
-log = structlog.get_logger()
 
 
 class Saved(NamedTuple):
@@ -65,42 +59,41 @@ class Saved(NamedTuple):
 
 
 class ProjectsFile:
-    """The file and its journal. The methods block, and are not thread-safe."""
+    """The file and its journal. The methods block, and the caller holds `state.lock`."""
 
     def __init__(self, data: Path) -> None:
-        self.path = data / FILE_NAME
-        self._journal = data / JOURNAL_NAME
+        self.state = StateFile(data, DeclaredFile.PROJECTS)
+        self._journal = data / DeclaredFile.PROJECTS_JOURNAL.file_name
         self._journal_id = ""  # The file names the journal that continues it, so that a stale one is ignored.
         self._journal_size = 0
 
     def read(self) -> Saved:
         """Return the contents, or an empty list. After damage, each project on that list needs confirmation."""
-        lost = Saved(exclusions=Exclusions(confirmed=frozenset()))
-        try:
-            saved = _read(self.path.parent)
-        except BrokenFile as error:
-            log.warning("failed to read the project list; starting a new one", reason=str(error))
-            with suppress(OSError):
-                error.back_up()
-            return lost
-        if saved is None and os.path.lexists(f"{self.path}.damaged"):  # It was moved away, and not replaced yet.
-            return lost
-        return saved or Saved()
+        saved = self.state.load(partial(_parse, self._journal), _to_json)
+        self.state.log_damage()
+        if saved is not None:
+            return saved
+        was_moved_away = os.path.lexists(f"{self.state.path}.damaged")  # An earlier release leaves no receipt.
+        is_lost = self.state.damage is not None or was_moved_away
+        return Saved(exclusions=Exclusions(confirmed=frozenset())) if is_lost else Saved()
 
-    def write(self, saved: Saved) -> None:
-        """Replace the contents. Raises OSError."""
+    def write(self, saved: Saved) -> str | None:
+        """Replace the contents, or leave that pending and return why. `saved` must not change afterward."""
         self._journal_id = ""
         journal_id = secrets.token_hex(ID_SIZE)
-        write_atomic(self.path, json.dumps({**_to_json(saved), "journal": journal_id}).encode())
+        self.state.save_later(lambda: {**_to_json(saved), "journal": journal_id})
+        if problem := self.state.flush():
+            return problem
         self._journal_id = journal_id
         self._journal_size = 0
         with suppress(OSError):
             unlink(self._journal)
+        return None
 
     def append(self, project: KnownProject) -> bool:
         """Save how a project was used, but not its needs. Return False if the whole list must be written instead."""
         line = f"{self._journal_id} {json.dumps(_encode_use(project))}\n".encode()
-        if not self._journal_id or self._journal_size + len(line) > MAX_JOURNAL_SIZE:
+        if not self._journal_id or self._journal_size + len(line) > DeclaredFile.PROJECTS_JOURNAL.limit:
             return False
         try:
             if self._journal_size:
@@ -123,7 +116,9 @@ class ProjectsFile:
 
 def saved_directories(data: Path) -> list[Path]:
     """Return the directories of the saved projects, without a node. Raises BrokenFile."""
-    return [Path(project.directory) for project in (_read(data) or Saved()).projects]
+    parse = partial(_parse, data / DeclaredFile.PROJECTS_JOURNAL.file_name)
+    saved = read_json(data / DeclaredFile.PROJECTS.file_name, DeclaredFile.PROJECTS.limit, parse)
+    return [Path(project.directory) for project in (saved or Saved()).projects]
 
 
 def _encode_use(project: KnownProject) -> dict[str, Any]:
@@ -196,14 +191,10 @@ def _omit_repeats(projects: Sequence[KnownProject], encoded: Sequence[dict[str, 
                 item.setdefault("same_as", {})[name] = source
 
 
-def _read(data: Path) -> Saved | None:
-    return read_json(data / FILE_NAME, MAX_FILE_SIZE, partial(_parse, data / JOURNAL_NAME))
-
-
 def _read_journal(journal: Path, journal_id: str) -> list[Any]:
     """Return the complete entries with this ID. A crash may have cut off or damaged the last one."""
     try:
-        *lines, _ = read_regular(journal, MAX_JOURNAL_SIZE).split(b"\n")
+        *lines, _ = read_regular(journal, DeclaredFile.PROJECTS_JOURNAL.limit).split(b"\n")
     except FileNotFoundError:
         return []
     prefix = f"{journal_id} ".encode()

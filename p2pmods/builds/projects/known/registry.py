@@ -17,8 +17,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-import structlog
-
 from p2pmods.base.errors import UserError
 from p2pmods.base.util.listeners import Listeners
 from p2pmods.builds.projects.git.location import UNKNOWN, Location, locate, real_path, working_trees
@@ -53,8 +51,6 @@ MAX_TEAMS: Final = 100  # whose private patterns are remembered
 _SAVE_INTERVAL: Final = 3600.0  # seconds for which a newer time of use is no reason to write the file
 _EXTRACTED_MODULE: Final = re.compile(r".+@v[0-9].*")
 
-log = structlog.get_logger()
-
 
 class Projects:
     """The known projects. All methods are thread-safe, and may block to read or write the file.
@@ -78,7 +74,8 @@ class Projects:
         self._limits = limits
         self._file = ProjectsFile(data)
         self._clock = clock
-        self._lock = threading.RLock()
+        self.file = self._file.state
+        self._lock = self.file.lock
         self._loaded: dict[str, KnownProject] | None = None  # Oldest first. It is replaced, never changed.
         self._teams: Mapping[str, Patterns] = {}
         self._has_located_exclusions = False
@@ -86,8 +83,8 @@ class Projects:
         self._sizes: Counter[str] = Counter()  # the number of projects in each repository
         self._pool: NeedPool | None = None
         self._batches = 0
+        self._batches_lock = threading.Lock()  # The event loop takes it, so it is never held during I/O.
         self._is_unsaved = False
-        self._has_warned = False
         self._saved_at = 0.0
         self._use_times: tuple[object, list[float]] = None, []  # sorted, for one value of `_loaded`
         self._version = 0
@@ -157,7 +154,7 @@ class Projects:
         return not project.is_added and now - project.at >= self._limits.project_ttl
 
     def unconfirmed(self) -> list[str] | None:
-        """Return the directories that are hidden only because the file was damaged.
+        """Return the directories that are hidden only because the file was damaged or deleted.
 
         The result is None if the user has nothing to do, and empty if no project has been seen since the damage.
         """
@@ -491,15 +488,26 @@ class Projects:
     @contextmanager
     def batch(self) -> Iterator[None]:
         """Postpone saving the projects' needs until `flush`, or until the last batch ends."""
-        with self._lock:
+        try:
+            with self.postponing():
+                yield
+        finally:
+            self.end_batch()
+
+    @contextmanager
+    def postponing(self) -> Iterator[None]:
+        """Like `batch`, but this never blocks, and the caller must call `end_batch` or `flush` afterward."""
+        with self._batches_lock:
             self._batches += 1
         try:
             yield
         finally:
-            with self._lock:
+            with self._batches_lock:
                 self._batches -= 1
-                if not self._batches:
-                    self.flush()
+
+    def end_batch(self) -> None:
+        if not self._batches:
+            self.flush()
 
     def flush(self) -> None:
         with self._lock:
@@ -508,19 +516,12 @@ class Projects:
 
     def _save(self, *, must_save: bool = False) -> None:
         self._pool = None  # This frees the needs that no project has any longer.
-        self._is_unsaved = True
+        self._is_unsaved = False
         self._saved_at = self._clock()
-        try:
-            self._file.write(Saved(list(self._projects.values()), self.exclusions, self._teams, self.stamps))
-        except OSError as error:
-            if must_save:
-                raise UserError(f"cannot write {self._file.path}: {error.strerror or error}") from error
-            if not self._has_warned:
-                log.warning("failed to save the project list; changes will be lost on restart", reason=str(error))
-            self._has_warned = True
-        else:
-            self._is_unsaved = False
-            self._has_warned = False
+        saved = Saved(list(self._projects.values()), self.exclusions, self._teams, self.stamps.copy())
+        problem = self._file.write(saved)
+        if problem and must_save:
+            raise UserError(problem)
 
 
 def has_proxy(order: ProxyOrder) -> bool:

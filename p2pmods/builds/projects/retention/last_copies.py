@@ -184,7 +184,7 @@ class LastCopies:
         return sighting
 
     def _read(self) -> LastNeeds:
-        saved = self.file.load(partial(LastNeeds.from_json, share=self._projects.share))
+        saved = self.file.load(partial(LastNeeds.from_json, share=self._projects.share), LastNeeds.to_json)
         if isinstance(self.file.damage, DamagedFile):
             self.file.log_damage()
             return self._everything()

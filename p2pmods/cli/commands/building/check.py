@@ -56,7 +56,8 @@ from p2pmods.config.policy.marks import Mark, MarkState
 from p2pmods.config.settings.load import load_private
 from p2pmods.config.settings.rule_warnings import rule_warnings
 from p2pmods.config.state.joined_swarms import read_memberships
-from p2pmods.config.values.machine_labels import read_names, unambiguous_names
+from p2pmods.config.state.saved_names import read_names
+from p2pmods.config.values.machine_labels import unambiguous_names
 from p2pmods.go.gocmd.arguments import plain_build
 from p2pmods.go.gocmd.build_mode import WRAPPER_PROXY, BuildMode, recorded_proxies
 from p2pmods.go.gocmd.project import find_go_files

@@ -68,6 +68,7 @@ from p2pmods.cli.terminal.output import (
 )
 from p2pmods.config.settings.docker import docker_build_hint
 from p2pmods.config.state.broken_files import unreported_problems
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.joined_swarms import read_memberships
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.node.control.health import (
@@ -97,7 +98,7 @@ if TYPE_CHECKING:
 
 MAX_SHOWN = 5  # Maximum number of commands, failures and alarms to print. --json lists all of them.
 MAX_VANISHED = 100  # Maximum number of vanished versions that --verbose prints.
-HINT_MARKER = "replicate.hinted"  # The file in the data directory that exists once the user has seen the hint.
+HINT_MARKER = DeclaredFile.REPLICATE_HINTED.file_name  # It exists once the user has seen the hint.
 
 
 @click.option("-v", "--verbose", is_flag=True, help="Show the full report.")

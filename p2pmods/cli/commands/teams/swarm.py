@@ -42,8 +42,9 @@ from p2pmods.config.state.joined_swarms import (
     format_invite,
     read_joined_swarms,
 )
+from p2pmods.config.state.saved_names import read_names
 from p2pmods.config.state.setup_record import strict_token
-from p2pmods.config.values.machine_labels import node_label, read_names
+from p2pmods.config.values.machine_labels import node_label
 from p2pmods.config.values.team_patterns import MAX_PATTERNS_LENGTH, subtract_patterns
 from p2pmods.config.values.values import parse_peers
 from p2pmods.go.gocmd.run_go import find_go

@@ -27,6 +27,7 @@ from p2pmods.cli.installer.go.open_programs import SavedSettings, restart_reques
 from p2pmods.cli.terminal.output import echo, echo_command, warn
 from p2pmods.config.state import setup_record
 from p2pmods.config.state.broken_files import read_or_tolerate, tolerate
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.secret_files import write_private_json
 from p2pmods.config.state.setup_record import PrivateVia
 from p2pmods.config.values.pattern_normalization import (
@@ -52,7 +53,7 @@ if TYPE_CHECKING:
     from p2pmods.config.state.setup_record import SetupRecord
 
 AWAITS_EDITS: Final = "waits for the changes above"  # the state of `go` if a change `is_left_to_user`
-ADDED_FILE: Final = "go-private.json"
+ADDED_FILE: Final = DeclaredFile.GO_PRIVATE.file_name
 
 
 @dataclass(frozen=True, slots=True)
@@ -226,7 +227,7 @@ def read_added(data: Path) -> dict[str, list[str]]:
 
 def _require_added(data: Path) -> dict[str, list[str]]:
     hint = "delete it, and remove the patterns of former teams from GOPRIVATE yourself"
-    return read_json(data / ADDED_FILE, MAX_ENV_FILE_SIZE, _parse_added, hint=hint) or _parse_added({})
+    return read_json(data / ADDED_FILE, DeclaredFile.GO_PRIVATE.limit, _parse_added, hint=hint) or _parse_added({})
 
 
 def _parse_added(record: Mapping[str, list[object]]) -> dict[str, list[str]]:

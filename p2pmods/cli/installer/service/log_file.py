@@ -11,11 +11,12 @@ from p2pmods.base.errors import UserError, last_problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.files import open_for_reading
 from p2pmods.cli.installer.service.restarter import DELAY_MESSAGE
+from p2pmods.config.state.declared_files import DeclaredFile
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-LOG_FILE: Final = "service.log"
+LOG_FILE: Final = DeclaredFile.SERVICE_LOG.file_name
 MAX_LOG_SIZE: Final = 1 << 20  # Bytes. The older half of a longer log is discarded.
 ERROR_PREFIX: Final = "p2pmods: "
 

@@ -29,6 +29,7 @@ from p2pmods.config.settings.settings import BY_KEY, PREFIX
 from p2pmods.config.settings.sources import from_environment, from_flags, parse_raw_value, user_config_file
 from p2pmods.config.state.broken_files import read_or_tolerate
 from p2pmods.config.state.data_directory import make_data_directory
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.secret_files import write_private_json
 from p2pmods.config.values.values import Address
 
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
 
     from p2pmods.config.settings.sources import RawValue
 
-MAX_FILE_SIZE: Final = 1 << 20  # bytes
+MAX_FILE_SIZE: Final = DeclaredFile.SERVICE.limit
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +79,7 @@ class ServiceSettings:
 
 def settings_file() -> Path:
     """Return the path of service.json. There is one service per user."""
-    return user_config_file().with_name("service.json")
+    return user_config_file().with_name(DeclaredFile.SERVICE.file_name)
 
 
 def start_record(service_file: Path | None = None) -> StartRecord:

@@ -16,7 +16,7 @@ import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.base.errors import UserError
-from p2pmods.builds.replication.team import read_catalogs, write_catalogs
+from p2pmods.builds.replication.team import catalogs_file, read_catalogs, write_catalogs
 from p2pmods.cli.installer.go.editor import read_env_file
 from p2pmods.cli.installer.service.managers import Background, Systemd
 from p2pmods.cli.installer.service.settings import saved_settings
@@ -216,7 +216,7 @@ async def test_clean_keeps_what_is_needed_or_irreplaceable(ann: Machine) -> None
     catalogs.announce(
         Ed25519PrivateKey.generate(), swarm.discovery_tag, "", {b"x" * ID_SIZE: needed}, [], now=time.time()
     )
-    write_catalogs(ann.data, swarm, catalogs.members, catalogs.sets)
+    write_catalogs(catalogs_file(ann.data, swarm), swarm, catalogs.members, catalogs.sets)
 
     async def counts(**env: str) -> list[int]:
         report = json.loads((await ann.run("clean", "--json", **env)).out)

@@ -269,6 +269,6 @@ def test_every_documented_file_belongs_to_the_data_directory(tmp_path: Path) -> 
     table = page[page.index("| `modules/` |") :].partition("\n\n")[0]
     for row in table.splitlines():
         for name in re.findall("`([^`/]+)[^`]*`", row.split("|")[1]):
-            (tmp_path / name.lower()).touch()
+            (tmp_path / name.replace("NAME", "private")).touch()
     assert (tmp_path / "used.json").exists()
     assert reason_not_to_delete(tmp_path) is None

@@ -256,7 +256,7 @@ async def test_patterns_dropped_while_the_node_is_stopped_stay_private(bob: Pers
     await bob.run("swarm", "create", "office", "--private", "b.example")
     await bob.run("swarm", "leave", "office")
     lists = json.loads((bob.sandbox.home / "bob" / "private.json").read_text())
-    assert [swarm_entry["no_sumdb"] for swarm_entry in lists] == ["a.example", "b.example"]
+    assert [entry["no_sumdb"] for entry in lists if entry["no_proxy"]] == ["a.example", "b.example"]
 
 
 @pytest.mark.slow
