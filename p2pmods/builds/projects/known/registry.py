@@ -187,8 +187,11 @@ class Projects:
         with self._lock:
             known = self._located(directory, real, location)
             if known.is_added or not self.exclusions.removes(location):
-                is_read = self.is_followed and bool(known.listed) and not known.problem
-                self._touch(known, settings, None if is_read else needs, mode)
+                self._touch(known, settings, None if self.is_read(known) else needs, mode)
+
+    def is_read(self, project: KnownProject | None) -> bool:
+        """Return whether the project has its needs from a Follower, so that `use` ignores those of a command."""
+        return self.is_followed and project is not None and bool(project.listed) and not project.problem
 
     def add(
         self, directory: str, settings: BuildSettings, needs: Needs, mode: BuildMode | None = None, *, is_local: bool

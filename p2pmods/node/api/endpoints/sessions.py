@@ -24,6 +24,8 @@ from p2pmods.store.datadir.node_leases import is_leased
 from p2pmods.store.free_space import using_reserved_space
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from p2pmods.base.reports.sessions import (
         OpenedSession,
         ProgressReport,
@@ -33,6 +35,7 @@ if TYPE_CHECKING:
     )
     from p2pmods.builds.sessions.session import Session
     from p2pmods.go.gomod.h1 import GoSum
+    from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.go.gomod.patterns import PathMatcher
     from p2pmods.node.api.endpoints.services import NodeServices
 
@@ -56,11 +59,14 @@ async def _open(node: NodeServices, request: ControlRequest) -> OpenedSession:
     if pins is not None and isinstance(body.get("project"), str):
         settings = BuildSettings(private, body.toolchain())
         mode = body.build_mode()
+
+        def use(directory: str, selected: Iterable[ModuleVersion]) -> None:
+            is_read = node.projects.is_read(node.projects.find(directory))
+            listed = None if is_read else reported_needs(directory, mode, pins, selected)
+            node.projects.use(directory, settings, listed, mode)
+
         with suppress(UserError):  # It is too large to keep.
-            selected = await body.modules("selected", default=[])
-            read = partial(reported_needs, body["project"], mode, pins, selected)
-            listed = await node.commands.in_project_thread(read)
-            await trio.to_thread.run_sync(node.projects.use, body["project"], settings, listed, mode)
+            await trio.to_thread.run_sync(use, body["project"], await body.modules("selected", default=[]))
         if body.flag("uses_reserve") and not is_offline:  # This is `p2pmods get`.
             paths = (module.path for module, _ in pins.modules)
             with suppress(StoreError):
