@@ -10,13 +10,12 @@ from hypothesis import strategies as st
 
 from p2pmods.base.errors import UsageError, UserError
 from p2pmods.config.settings.load import load_config
+from p2pmods.config.state.saved_names import read_names
 from p2pmods.config.values.machine_labels import (
-    FILE_NAME,
     MIN_REVOKED_PREFIX,
     find_member,
     is_machine_name,
     name_from_hostname,
-    read_names,
     with_names,
 )
 
@@ -76,9 +75,9 @@ def test_a_name_that_could_mislead_is_refused(raw: str, tmp_path: Path) -> None:
 def test_corrupt_names_file_is_read_as_empty(tmp_path: Path) -> None:
     assert read_names(tmp_path) == {}
     for text in ("{", "[]", "3", '{"a": 3}', '{"a": null}', "[" * 100_000):
-        (tmp_path / FILE_NAME).write_text(text)
+        (tmp_path / "names.json").write_text(text)
         assert read_names(tmp_path) == {}
-    (tmp_path / FILE_NAME).write_text(f'{{"{ANN}": "ada", "b": "\\u001b[m"}}')
+    (tmp_path / "names.json").write_text(f'{{"{ANN}": "ada", "b": "\\u001b[m"}}')
     assert read_names(tmp_path) == {ANN: "ada"}
 
 
