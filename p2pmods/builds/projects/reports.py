@@ -250,12 +250,16 @@ class ProjectReports:
             return set()
         kept = self.store.filter_kept(keys.values())  # After a moved tag, these may have another hash.
         cache = self.local_files.module_cache
-        held = kept if cache is None else kept | cache.filter_found(keys.values())
-        return {
-            need
-            for need, key in keys.items()
-            if key not in held or (key in kept and not self.local_files.has_usable(key, need.h1 or None))
-        }
+        cached = set() if cache is None else cache.filter_found(keys.values())
+
+        def is_absent(need: Need, key: FileKey) -> bool:
+            if key in kept:
+                return not self.local_files.has_usable(key, need.h1 or None)
+            if cache is None or key not in cached:
+                return True
+            return need.is_zip and cache.contradicts(key, need.h1)  # Another go.mod means another zip too.
+
+        return {need for need, key in keys.items() if is_absent(need, key)}
 
     def _find_missing_direct(self, projects: Sequence[KnownProject], proxies: str) -> dict[str, set[Need]]:
         """Return the direct files that Go's cache lacks, by project. Most projects share a route, and many files."""

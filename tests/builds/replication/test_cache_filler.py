@@ -503,3 +503,16 @@ def test_a_running_clean_is_noticed(tmp_path, monkeypatch, line):
             assert cache_filler.is_cleaning_module_cache() == (line != "env clean")
         finally:
             process.kill()
+
+
+async def test_other_content_in_gos_cache_does_not_make_a_project_ready(world, cache):
+    world.publish(LIB, b"package lib // old\n", recorded=False)
+    world.upstream.remove(LIB)
+    fill_module_cache(world, cache.directory, LIB)
+    async with world.node(module_cache=str(cache.directory), private=LIB.path, replicate="off") as node:
+        old = await add_project(world, node, LIB, name="old")
+        world.publish(LIB, b"package lib // new\n", recorded=False)
+        world.upstream.remove(LIB)
+        new = await add_project(world, node, LIB, name="new")
+        reports = (await node.control("GET", "projects"))["projects"]
+    assert {report["directory"]: report["names"] for report in reports} == {str(old): [], str(new): [f"{LIB}.zip"]}
