@@ -369,3 +369,44 @@ def test_an_unsaved_release_hides_no_other_path(disk):
     privacy.withhold([])
     assert disk.refused
     assert disk.privacy().may_tell_peers(PUBLIC)
+
+
+@pytest.mark.parametrize("loss", ["damage", "reboot"])
+def test_lost_patterns_are_reported_for_as_long_as_they_hide_everything(disk, loss):
+    file, hide = disk.path(DeclaredFile.PRIVATE), HIDE[DeclaredFile.PRIVATE]
+    if loss == "damage":
+        file.write_text("{")
+    else:
+        file.with_suffix(".json.behind").touch()
+    first = disk.privacy()
+    hide(first, OTHER_SECRET)  # A team member's node does this as it starts.
+    for privacy in (first, disk.privacy()):
+        assert is_hidden(privacy, DeclaredFile.PRIVATE)
+        (problem,) = privacy.to_json()["problems"]
+        assert "`[]`" in problem
+    file.write_text("[]")
+    assert disk.privacy().may_tell_peers(PUBLIC)
+    hide(disk.privacy(), "*")
+    assert disk.privacy().to_json()["problems"] == []
+
+
+@each_privacy_file
+def test_the_hint_for_a_deleted_file_is_enough_after_a_reboot(disk, declared):
+    HIDE[declared](disk.privacy(), SECRET)
+    disk.delete(declared)
+    HIDE[declared](disk.privacy(), OTHER_SECRET)
+    shutil.rmtree(disk.fallback)
+    (problem,) = disk.privacy().to_json()["problems"]
+    for path in [path for path in disk.data.iterdir() if f"{path} " in problem]:
+        path.unlink()
+    privacy = disk.privacy()
+    assert (privacy.may_tell_peers(PUBLIC), privacy.to_json()["problems"]) == (True, [])
+
+
+def test_an_unguarded_file_that_is_read_only_once_is_still_saved_after_a_read_error(disk):
+    file = StateFile(disk.data, DeclaredFile.ROSTER, AGREED.name)
+    file.save([1])
+    with disk.failing_reads():
+        assert file.load(list) is None
+    assert file.save([2]) is None
+    assert [path.read_text() for path in sorted(file.path.parent.iterdir())] == ["[2]", "[1]"]

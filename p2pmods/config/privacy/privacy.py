@@ -85,6 +85,8 @@ if TYPE_CHECKING:
 MAX_REMEMBERED_LISTS: Final = 1000  # distinct saved lists; beyond this, every path is treated as private
 MAX_REQUESTED_PATHS: Final = 100_000  # paths remembered as public again; beyond this, all are forgotten
 MAX_PUBLIC_PATHS: Final = 100_000  # paths known to be public; beyond this, no more are recorded
+# This is saved beside a `*` that replaces lost lists, to tell it from a user's own. It matches no path.
+_LOSS_MARK: Final = PrivateLists(no_sumdb=Patterns("patterns=lost"))
 
 log = structlog.get_logger()
 
@@ -195,7 +197,7 @@ class Privacy:
         self._file = StateFile(config.data, DeclaredFile.PRIVATE)
         self._remembered = self._file.load(_parse_lists) or ()  # the lists of all commands seen so far
         if self._file.damage is not None:
-            self._remembered += (EVERYTHING,)
+            self._remembered += (EVERYTHING,) if self._file.is_held else (EVERYTHING, _LOSS_MARK)
         self.files = self._file, self.unchecked.file, self.withheld.file, self._firmly_withheld.file
         for file in self.files if self._is_running else ():
             file.log_damage()
@@ -574,6 +576,12 @@ class Privacy:
         readings, node_lists, upstream, *_ = self._current()
         problems = list(go_env_problems(readings[0])) if self._from_go else []
         problems += [str(damage) for file in self.files if (damage := file.damage)]
+        if self._file.damage is None and _LOSS_MARK in self._remembered and EVERYTHING in self._remembered:
+            problems.append(
+                "saved private patterns were lost, so new modules count as private until a command requests them"
+                "\nhint: list your private modules with `go env -w GOPRIVATE=...`, then stop the node and replace "
+                f"the contents of {self._file.path} with `[]`"
+            )
         if not upstream.is_trusted and subtract_patterns(node_lists[0].private, node_lists[0].no_proxy):
             problems.append(str(self._upstream.distrust_problem()))
         remembered = dict.fromkeys(str(lists.private) for lists in self._remembered)

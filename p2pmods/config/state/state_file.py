@@ -48,10 +48,13 @@ class StateFile:
     incomplete, until the file has been backed up to be replaced.
 
     The file `is_held` if its contents may still come back: after a read error, or if a privacy file was deleted. It
-    is then not written until a later `load` succeeds.
+    is then not written until a later `load` succeeds. An unguarded file is held only if its owner `reads_again`.
+    Otherwise it is backed up and replaced, because a hold would lose every change until the next start.
     """
 
-    def __init__(self, data: Path, declared: DeclaredFile, team: str = "", *, is_synced: bool = True) -> None:
+    def __init__(
+        self, data: Path, declared: DeclaredFile, team: str = "", *, is_synced: bool = True, reads_again: bool = False
+    ) -> None:
         self.lock = threading.RLock()
         self.damage: BrokenFile | None = None
         self.is_held = False
@@ -60,6 +63,7 @@ class StateFile:
         self._is_synced = is_synced
         self._declared = declared
         self._is_guarded = declared.care >= Care.GUARDED
+        self._may_be_held = self._is_guarded or reads_again
         self._guards_privacy = declared.care is Care.PRIVACY
         self._marker = data / f"{declared.file_name}{BEHIND_SUFFIX}"
         self._receipt = data / declared.receipt_name
@@ -100,7 +104,7 @@ class StateFile:
             saved = read_json(self.path, self._declared.limit, parse, hint=hint)
         except BrokenFile as error:
             self.damage = error
-            self.is_held = not isinstance(error, DamagedFile)
+            self.is_held = self._may_be_held and not isinstance(error, DamagedFile)
             return None
         if saved is None and has_existed:
             self.damage = DamagedFile(self.path, f"{self.path} was deleted", deletion_hint)
@@ -179,7 +183,8 @@ class StateFile:
         if self._is_copy_lost:
             problem = f"{self.path} lacks changes that could not be written"
             self.damage = DamagedFile(self.path, problem, f"{accept_loss} {self._marker} {advice}")
-        entries = self._read(checked, f"repair it {advice}", f"{accept_loss} {self._receipt} {advice}") or []
+        evidence = f"{self._receipt} and {self._marker}" if self._is_copy_lost else self._receipt
+        entries = self._read(checked, f"repair it {advice}", f"{accept_loss} {evidence} {advice}") or []
         if unsaved is not None:  # An earlier release ignores the copy, and may have added to the file since.
             entries = list({json.dumps(entry): entry for entry in (*entries, *unsaved)}.values())
         if self.damage is None:

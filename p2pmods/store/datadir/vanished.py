@@ -22,7 +22,7 @@ class VanishedZips:
     """The file DATA/vanished.json, whose format is `{"zips": ["PATH@VERSION.zip", ...]}`. Thread-safe."""
 
     def __init__(self, layout: Layout) -> None:
-        self.file = StateFile(layout.data, DeclaredFile.VANISHED)
+        self.file = StateFile(layout.data, DeclaredFile.VANISHED, reads_again=True)
         self._lock = threading.Lock()  # The event loop takes it, so it is never held during I/O.
         self._names = self._saved = self.file.load(_parse) or frozenset()
         self.file.log_damage()

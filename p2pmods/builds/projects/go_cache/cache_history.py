@@ -77,7 +77,7 @@ class CacheHistory:
     """
 
     def __init__(self, data: Path, assumed: Callable[[], Iterable[str]]) -> None:
-        self._file = StateFile(data, DeclaredFile.CACHE_HISTORY)
+        self._file = StateFile(data, DeclaredFile.CACHE_HISTORY, reads_again=True)
         saved = self._file.load(_parse)
         self._file.log_damage()
         self._anywhere, self._records = saved or (set(assumed()), {})
