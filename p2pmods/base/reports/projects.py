@@ -93,6 +93,7 @@ class VanishedVersion(TypedDict):
     used_by: NotRequired[list[str]]  # both, as a text for each repository
     copies: int  # machines that keep the zip, including this one; Go's module cache does not count
     here: bool  # whether this machine keeps it
+    reason: NotRequired[str]  # the proxy's response, or "" if it is unknown
 
 
 class VanishedReport(TypedDict):

@@ -132,7 +132,7 @@ class ProjectReports:
 
     def vanished(self, modules: Iterable[ModuleVersion] | None = None) -> VanishedReport:
         """Return the vanished versions among `modules`, or else among the needed ones. Blocked ones are left out."""
-        names = self.store.vanished.names()
+        names = self.store.vanished.reported()
         if modules is not None:
             names &= {f"{module}.zip" for module in modules}
         elif names:
@@ -153,6 +153,7 @@ class ProjectReports:
                 "used_by": used_by(active[need.name], resting[need.name]),
                 "copies": len(holders[need]) + (need.key in stored),
                 "here": need.key in stored,
+                "reason": self.store.vanished.reason(need.name),
             }
             for need in needs
         ]

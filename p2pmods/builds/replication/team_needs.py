@@ -119,7 +119,8 @@ class TeamNeeds:
         return {need.name for item in self._catalogs.sets.values() for need in item.needs if need.size}
 
     def claimed_vanished(self) -> set[str]:
-        summaries = (summary for item in self._catalogs.members.values() for summary in item.announcement.sets)
+        others = (catalog for node, catalog in self._catalogs.members.items() if node != self._node)
+        summaries = (summary for catalog in others for summary in catalog.announcement.sets)
         sets = {self._catalogs.sets[summary.digest] for summary in summaries if passed_on_for(summary.id)}
         return {need.name for item in sets for need in item.needs if need.is_zip and not need.h1}
 

@@ -27,8 +27,9 @@ def vanished_lines(report: VanishedReport | None, limit: int) -> list[str]:
     lines = [
         "",
         f"{plural(report['count'], 'version')} {verb} vanished from the upstream:",
-        *table(rows, indent="  "),
     ]
+    for item, row in zip(versions, table(rows, indent="  "), strict=True):
+        lines += [row, *(f"    {text}" for text in reason_texts(item))]
     if more := report["count"] - len(rows):
         lines.append(f"  … and {more:,} more")
     return [*lines, *hint_lines(*vanished_advice(versions))]
@@ -40,6 +41,12 @@ def vanished_advice(versions: list[VanishedVersion]) -> list[str]:
         advice += f"; until then, back up each project with `{suggest('export DIR')}`"
     absent = [printable(f"{item['module']}@{item['version']}", 500) for item in versions if not item["here"]]
     return [advice, *(f"to look for a copy and keep it here, run `{suggest(f'get {name}')}`" for name in absent[:1])]
+
+
+def reason_texts(version: VanishedVersion) -> list[str]:
+    """Quote the proxy, if its response is known. It may say that the version is malware."""
+    reason = version.get("reason")
+    return [f"the proxy says: {printable(reason, 500)}"] if reason else []
 
 
 def copies_text(version: VanishedVersion) -> str:

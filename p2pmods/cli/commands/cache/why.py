@@ -20,7 +20,7 @@ from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.modules.targets import parse_module_version
 from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.report.mesh import echo_with_names, source_text
-from p2pmods.cli.report.vanished import copies_text, project_names, vanished_advice
+from p2pmods.cli.report.vanished import copies_text, project_names, reason_texts, vanished_advice
 from p2pmods.cli.terminal.output import (
     FailureLine,
     date,
@@ -144,7 +144,8 @@ def format_why(report: WhyReport) -> list[str]:
     advice = []
     vanished = report.get("vanished")
     if vanished is not None:
-        lines += _block("Vanished: the upstream no longer serves this version", [("Kept as", copies_text(vanished))])
+        rows = [("Kept as", copies_text(vanished)), *labeled("Reason", reason_texts(vanished))]
+        lines += _block("Vanished: the upstream no longer serves this version", rows)
         advice += vanished_advice([vanished])
     if cooldown := report.get("cooldown"):
         rows = [

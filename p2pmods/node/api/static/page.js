@@ -585,6 +585,7 @@ function whyDetails({ files, pinned, refused, marks, cooldown, vanished, compile
   for (const who of new Set(compilers))
     rows.push(["compiled", `${count(compilers.filter((other) => other === who).length, "package")} by ${who}`]);
   if (vanished) rows.push(["vanished", `the upstream no longer serves it; ${keptText(vanished)}`]);
+  if (vanished?.reason) rows.push(["", `the proxy says: ${vanished.reason}`]);
   if (cooldown) rows.push(["cooldown", `hidden from version lists until ${cooldown.until}`]);
   for (const { state, at, reason } of marks)
     rows.push([MARK_TEXTS[state] ?? state, [ago(at), reason].filter(Boolean).join(": ")]);

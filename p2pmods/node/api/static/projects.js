@@ -87,6 +87,6 @@ export function drawVanished(report, hint) {
   drawAnswer("vanished-summary", false, `The upstream no longer serves ${count(total, "version")}.${shown}`);
   const advice = `Upgrade or replace these dependencies. Until then, back up each project with \`${hint("export DIR")}\`.`;
   fill("vanished-advice", advice, withCode);
-  const row = (item) => [el("code", `${item.module}@${item.version}`), usersText(item), keptText(item)];
-  fill("vanished", versions, () => table(["Version", "Needed by", "Copies"], versions.map(row)));
+  const row = (item) => [el("code", `${item.module}@${item.version}`), usersText(item), keptText(item), item.reason];
+  fill("vanished", versions, () => table(["Version", "Needed by", "Copies", "The proxy says"], versions.map(row)));
 }
