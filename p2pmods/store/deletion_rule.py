@@ -30,8 +30,8 @@ class Demand(IntEnum):
     REPOSITORY = 1  # another branch, release or module of a project's repository
     USED = 2  # a member's recent `go` command
     ANNOUNCED = 3  # a teammate's project for which this node has no room
-    KEPT_FOR_TEAM = 4
-    PASSED_ON = 5  # an irreplaceable file that its member no longer offers
+    PASSED_ON = 4  # an irreplaceable file that its member no longer offers
+    KEPT_FOR_TEAM = 5
     OWN = 6  # one of this machine's projects
 
 
@@ -152,9 +152,13 @@ def _beyond_budget(files: Sequence[Candidate], replaceable: Sequence[Candidate],
     """Return the files that the node would not copy again, since it spends its budget on the highest demand first."""
     surplus = _Selection()
     for demand in sorted(set(Demand) - {Demand.NONE, Demand.OWN}, reverse=True):
-        funded = _size(file for file in files if file.demand >= demand or (is_last_copy(file) and not file.is_public))
+        funded = _size(file for file in files if _funding_level(file) >= demand)
         surplus.fill(funded - budget, (file for file in replaceable if file.demand is demand))
     return set(surplus.files)
+
+
+def _funding_level(file: Candidate) -> Demand:
+    return max(file.demand, Demand.PASSED_ON) if is_last_copy(file) and not file.is_public else file.demand
 
 
 class _Selection:

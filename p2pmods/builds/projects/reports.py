@@ -12,7 +12,6 @@ from p2pmods.base.errors import StoreError
 from p2pmods.base.util.repositories import ACTIVE, describe, repository_rows
 from p2pmods.builds.projects.gaps import Progress, gap_reports
 from p2pmods.builds.projects.known.known_project import UNREAD
-from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
 from p2pmods.builds.projects.review.withheld_reasons import Reason
 from p2pmods.config.values.private_lists import narrow
 from p2pmods.go.gomod.patterns import Patterns
@@ -51,7 +50,6 @@ if TYPE_CHECKING:
 MAX_MISSING_NAMES: Final = 5  # missing files that a report names for one project
 MAX_VANISHED: Final = 100  # versions that `status` lists
 CHECK_TIMEOUT: Final = 0.5  # seconds to read the changed projects, after which the others count as unknown
-RESTING_TIMEOUT: Final = 0.5  # seconds to find out whether the directory of a resting project still exists
 MAX_PATTERNS: Final = 20  # suggested for GOPRIVATE at a time
 _UNKNOWN: Final = "unknown"  # see `WithheldReport.reason`
 _UNFOLLOWABLE: Final = "goproxy"
@@ -86,7 +84,6 @@ class ProjectReports:
     withheld_reason: Callable[[str], str] = field(default=lambda _path: _UNKNOWN, kw_only=True)
     # See `Keeper.progress`. It is None if nothing downloads in the background.
     progress: Callable[[Iterable[Need]], dict[Need, Progress]] | None = field(default=None, kw_only=True)
-    _visitor: DirectoryVisitor = field(default_factory=lambda: DirectoryVisitor(RESTING_TIMEOUT), init=False)
 
     def report(self, proxies: str = "") -> ProjectsReport:
         """Return `projects --json`, newest first. A deleted project is listed only if it was added by hand.
@@ -162,19 +159,8 @@ class ProjectReports:
 
     def resting(self) -> list[RestingProject]:
         """Return the resting projects, except those whose directories are known to be gone."""
-        projects = self.projects.resting()
-        deleted = set[str]()
-
-        def visit(directory: str) -> None:
-            if not os.path.lexists(directory):
-                deleted.add(directory)
-
-        self._visitor.visit_all([project.directory for project in projects], visit)
-        return [
-            {**place_of(project), "at": project.at, "local": project.is_local}
-            for project in projects
-            if project.directory not in deleted
-        ]
+        self.last_copies.check_directories()
+        return [{**place_of(item), "at": item.at, "local": item.is_local} for item in self.projects.resting()]
 
     def _reports(self, proxies: str = "") -> list[ProjectReport]:
         unread = self.follower.check_trees(CHECK_TIMEOUT)  # A go.sum may have changed a moment ago.

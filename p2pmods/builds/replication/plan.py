@@ -12,7 +12,13 @@ from p2pmods.builds.projects.known.known_project import distinct
 from p2pmods.builds.projects.retention.last_copies import OWN_PUBLISHED
 from p2pmods.builds.replication.audience import Audience
 from p2pmods.builds.replication.bundles import Bundle, fit
-from p2pmods.builds.replication.team_needs import member_name, needs_to_pass_on, select_irreplaceable, sets_to_pass_on
+from p2pmods.builds.replication.team_needs import (
+    dropped_to_announce,
+    member_name,
+    needs_to_pass_on,
+    select_irreplaceable,
+    sets_to_pass_on,
+)
 from p2pmods.go.gocmd.toolchain_selection import may_cause_switch
 from p2pmods.protocol.replication.catalogs import (
     MEMBER_QUOTA,
@@ -143,6 +149,7 @@ class Plan:
 
     announced: dict[str, dict[bytes, ProjectSet]] = field(default_factory=dict)
     complete: dict[str, list[ProjectSet]] = field(default_factory=dict)
+    dropped: dict[str, bytes] = field(default_factory=dict)  # the result of `encode_dropped` for each team
     jobs: list[Job] = field(default_factory=list)
     demand: dict[str, Demand] = field(default_factory=dict)
     for_others: Counter[Demand] = field(default_factory=Counter)
@@ -187,6 +194,7 @@ class Planner:
         plan = Plan()
         if any(team.role.announces for team in teams) and self.projects.locate_exclusions().may_cover_any:
             self.follower.check_trees()  # This may show that a project belongs to an excluded repository.
+        self.last_copies.check_directories()
         projects = self.projects.all()
         wanted: dict[Demand, Collection[Need]] = {
             Demand.OWN: set[Need]().union(*(item.needs(self.projects.platforms) for item in distinct(projects))),
@@ -204,7 +212,9 @@ class Planner:
             sets = self._announce(plan, team, projects, audience, files, record) if team.role.announces else {}
             plan.announced[team.name] = sets
             plan.complete[team.name] = list(sets.values())
-        self._place(plan, teams, own)
+            if team.role.announces:
+                plan.dropped[team.name] = dropped_to_announce(record, team.key, team.node, team.members, sets)
+        self._place(plan, teams, own, record)
         return plan
 
     # This machine's sets
@@ -341,12 +351,14 @@ class Planner:
 
     # Teammates' sets
 
-    def _place(self, plan: Plan, teams: Sequence[TeamView], own: Mapping[Demand, Mapping[Need, KeptFile]]) -> None:
+    def _place(
+        self, plan: Plan, teams: Sequence[TeamView], own: Mapping[Demand, Mapping[Need, KeptFile]], record: LastNeeds
+    ) -> None:
         """Spend the budget in order of demand. At each level, this machine's own files come first."""
-        offers, here = self._find_offers(plan, [team for team in teams if team.role.keeps])
+        offers, here = self._find_offers(plan, [team for team in teams if team.role.keeps], record)
         plan.room = self.budget()
         counted: dict[str, Need] = {}
-        for demand in (Demand.OWN, Demand.PASSED_ON, Demand.KEPT_FOR_TEAM, Demand.USED, Demand.REPOSITORY):
+        for demand in (Demand.OWN, Demand.KEPT_FOR_TEAM, Demand.PASSED_ON, Demand.USED, Demand.REPOSITORY):
             mine = {need.name: Need(need.name, size=file.size) for need, file in own.get(demand, {}).items()}
             present = disk_space([need for name, need in mine.items() if name not in counted])
             plan.room -= present
@@ -400,7 +412,9 @@ class Planner:
             plan.complete[name] = [item for item in sets if item.digest not in lacking]
         return lacking
 
-    def _find_offers(self, plan: Plan, teams: Sequence[TeamView]) -> tuple[dict[Candidate, _Offer], set[Need]]:
+    def _find_offers(
+        self, plan: Plan, teams: Sequence[TeamView], record: LastNeeds
+    ) -> tuple[dict[Candidate, _Offer], set[Need]]:
         """Return the teammates' sets that this node may keep, and the announced files that it has."""
         offers: dict[Candidate, _Offer] = {}
         here = set[Need]()
@@ -419,7 +433,10 @@ class Planner:
             wanted_in = {digest: wanted.intersection(item.needs) for digest, item in team.sets.items()}
             for node, catalog in team.members.items():
                 for summary in catalog.announcement.sets if node != team.node else ():
-                    if needs := wanted_in[summary.digest]:
+                    needs = wanted_in[summary.digest]
+                    if dropped := record.dropped.get((team.key, passed_on_for(summary.id))):
+                        needs -= dropped.among(needs)  # Their announcer has not heard of that yet.
+                    if needs:
                         demand = _DEMANDS.get(summary.id, Demand.KEPT_FOR_TEAM)
                         if summary.id == PUBLISHED and self.is_seed:  # They may exist nowhere else.
                             demand = Demand.KEPT_FOR_TEAM

@@ -123,7 +123,7 @@ class Replicator:
             for team in self._teams()
         ]
         planner, hour = self._planner, time.time() // _REPLAN_INTERVAL
-        wishes = planner.projects.version, planner.extras.used_files.version, planner.store.vanished.names()
+        wishes = planner.last_copies.version, planner.extras.used_files.version, planner.store.vanished.names()
         local = wishes, planner.inventory.version, planner.privacy.state, self._private_changes
         return teams and (teams, local, hour, planner.toolchains and planner.toolchains.needs.state)
 
@@ -146,7 +146,10 @@ class Replicator:
             if (any(view.role) or view.node in view.members) and team.mesh.policy.access.is_member(view.node):
                 platform = own_platform if view.role.announces else ""
                 sets, complete = plan.announced[view.name], plan.complete[view.name]
-                team.catalogs.announce(self._key(), view.tag, platform[:32], sets, complete, now=time.time())
+                dropped = plan.dropped.get(view.name, b"")
+                team.catalogs.announce(
+                    self._key(), view.tag, platform[:32], sets, complete, now=time.time(), dropped=dropped
+                )
             team.is_outdated = False
 
     def _make_plan(self, views: Sequence[TeamView]) -> Plan:

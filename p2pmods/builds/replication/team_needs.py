@@ -17,11 +17,12 @@ from collections import defaultdict
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.builds.projects.retention import last_needs
-from p2pmods.builds.projects.retention.last_needs import ANY_MEMBER, INHERITED, Owner, State
+from p2pmods.builds.projects.retention.last_needs import ANY_MEMBER, INHERITED, Owner, State, Told
 from p2pmods.builds.replication.team import read_catalogs
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.replication.catalogs import ProjectSet, keepers
-from p2pmods.protocol.replication.messages import PUBLISHED, USED, passed_on_for, passed_on_id
+from p2pmods.protocol.replication.dropped import Dropped, decode_dropped, encode_dropped
+from p2pmods.protocol.replication.messages import PUBLISHED, REPOSITORIES, USED, passed_on_for, passed_on_id
 from p2pmods.protocol.replication.needs import MAX_NEEDS, Need
 from p2pmods.store.datadir.identity_file import saved_node_id
 
@@ -87,11 +88,22 @@ class TeamNeeds:
         sets = {**catalogs.expired_sets, **catalogs.sets}
         for node, catalog in {**catalogs.expired, **catalogs.members}.items():
             member = member_name(node)
-            for summary in catalog.announcement.sets if node != self._node else ():
+            serial = catalog.announcement.serial
+            lists = decode_dropped(catalog.announcement)
+            own = lists.pop(member, Dropped())
+            if present_members({node: catalog}):
+                sighting.signed[self.key, member] = own._replace(serial=serial)
+            sighting.repeated += [((self.key, other), item) for other, item in lists.items()]
+            if node == self._node:
+                summaries = (item for item in catalog.announcement.sets if item.is_project or item.id == REPOSITORIES)
+                sighting.announced[self.key] = {item.id: sets[item.digest].needs for item in summaries}
+                continue
+            for summary in catalog.announcement.sets:
                 needs = sets[summary.digest].needs
-                if passed_on_for(summary.id) and passed_on_for(summary.id) != member:
-                    owner = Owner(self.key, passed_on_for(summary.id), INHERITED)
-                    sighting.passed_on.setdefault(owner, set()).update(needs)
+                if (other := passed_on_for(summary.id)) and other != member:
+                    seen = lists.get(other, Dropped(serial)).serial  # An older node does not say.
+                    files = sighting.passed_on.setdefault(Owner(self.key, other, INHERITED), {})
+                    files.update({need: max(seen, files.get(need, 0)) for need in needs})
                 elif summary.id != USED:
                     is_published = summary.id == PUBLISHED or passed_on_for(summary.id) == member
                     owner = Owner(self.key, member, last_needs.PUBLISHED if is_published else summary.id.hex())
@@ -144,6 +156,21 @@ def needs_to_pass_on(
             if unoffered := [need for need in chosen if not (is_announced and need.size)]:
                 found.setdefault(owner.member, set()).update(unoffered)
     return found
+
+
+def dropped_to_announce(
+    record: LastNeeds, team: str, node: str, members: Mapping[str, Catalog], sets: Mapping[bytes, ProjectSet]
+) -> bytes:
+    """Return the encoded lists of this `node`, which is about to announce `sets`, and of the absent members."""
+    own = member_name(node)
+    lists = {}
+    if (told := record.told.get(team, Told())).dropped:
+        needed = {item for name, item in sets.items() if name != USED and passed_on_for(name) in ("", own)}
+        names = {need.name for item in needed for need in item.needs}
+        lists[own] = told.to_announce(names)
+    present = present_members(members) | {own}
+    lists |= {name: item for (key, name), item in record.dropped.items() if key == team and name not in present}
+    return encode_dropped(lists)
 
 
 def select_irreplaceable(needs: Iterable[Need], vanished: Collection[str]) -> list[Need]:

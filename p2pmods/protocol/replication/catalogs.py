@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.identity.key import check_signature, node_id, public_key_from_id, sign
+from p2pmods.protocol.replication.dropped import kept_prefixes
 from p2pmods.protocol.replication.messages import (
     ID_SIZE,
     MAX_KEPT_SETS,
@@ -178,11 +179,12 @@ class Catalogs:
         kept: Iterable[ProjectSet],
         *,
         now: float,
+        dropped: bytes = b"",
     ) -> None:
         """Sign this node's catalog if it has changed or is due. `sets` is a result of `within_quota`."""
         summaries = tuple(SetSummary(name, item.digest, len(item.needs)) for name, item in sorted(sets.items()))
-        prefixes = b"".join(sorted({item.prefix for item in kept})[:MAX_KEPT_SETS])
-        new = Announcement(node_id(key), self.team, tag, int(now), platform, summaries, prefixes)
+        prefixes = b"".join(sorted({item.prefix for item in kept})[: MAX_KEPT_SETS - len(dropped) // ID_SIZE])
+        new = Announcement(node_id(key), self.team, tag, int(now), platform, summaries, prefixes + dropped)
         known = self.members.get(new.node) or self.expired.get(new.node)
         if known is not None and _is_current(known.announcement.serial, now):
             old = known.announcement
@@ -249,7 +251,6 @@ def keepers(members: Mapping[str, Catalog], tag: str) -> dict[bytes, set[str]]:
     """
     found: dict[bytes, set[str]] = {}
     for node, catalog in members.items():
-        kept = catalog.announcement.kept if catalog.announcement.tag == tag else b""
-        for offset in range(0, len(kept), ID_SIZE):
-            found.setdefault(kept[offset : offset + ID_SIZE], set()).add(node)
+        for prefix in kept_prefixes(catalog.announcement) if catalog.announcement.tag == tag else ():
+            found.setdefault(prefix, set()).add(node)
     return found

@@ -92,7 +92,7 @@ class Laptop:
         )
         inventory = SimpleNamespace(trim=bool, find=lambda needs: dict.fromkeys(needs, KeptFile(1, True)))
         store = SimpleNamespace(vanished=SimpleNamespace(names=frozenset))
-        last_copies = SimpleNamespace(record=LastNeeds, irreplaceable=dict)
+        last_copies = SimpleNamespace(record=LastNeeds, check_directories=lambda: None, irreplaceable=dict)
         extras = Extras(self.projects, self.used, privacy)
         planner = Planner(
             self.projects,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import time
 from unittest.mock import AsyncMock, Mock
 
@@ -112,10 +111,10 @@ async def test_hidden_project_stays_protected_but_is_not_passed_on(world, cluste
     world.publish(LIB, recorded=False), world.publish(NEW_LIB, recorded=False)
     ann = await start(cluster, "ann")
     await add_project(world, ann, NEW_LIB, name="open")
-    secret = await add_project(world, ann, LIB, name="secret")
+    await add_project(world, ann, LIB, name="secret")
     bob = await start(cluster, "bob", ann)
     await wait_copies(ann, 2)
-    await ann.control("POST", "projects", {"action": "remove", "project": str(secret)})
+    await add_project(world, ann, LIB, name="secret", local=True)
     await wait_until(lambda: str(LIB_ZIP) not in announced(bob))
     await cluster.stop(ann)
     days.append(35)
@@ -143,7 +142,6 @@ async def test_resting_project_offers_only_its_private_files_and_regains_a_lost_
     days.append(35)
     await wait_until(lambda: offered(ann) == {LIB})
     assert (await ann.control("POST", "clean", {}))["freed"]["files"] == 0
-    shutil.rmtree(shop)
     bob = await start(cluster, "bob", ann)
     await wait_until(lambda: has_copy(bob, LIB))
     world.upstream.remove(LIB)

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from p2pmods.builds.projects.git.location import Location
+    from p2pmods.builds.projects.known.known_project import Whereabouts
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +78,7 @@ class Exclusions:
         self.items = tuple(dict.fromkeys(items))
         self.places = frozenset[str]().union(*(item.places for item in self.items))
         self._removed = frozenset[str]().union(*(item.places for item in self.items if item.is_removed))
+        self._removed_repositories = {item.repository for item in self.items if item.is_removed}
         self.without_repository = [item for item in self.items if not item.repository]
         # `git init` may make one of these the repository of an excluded directory.
         self._parents = {str(parent) for item in self.without_repository for parent in Path(item.directory).parents}
@@ -111,6 +113,14 @@ class Exclusions:
 
     def removes(self, location: Location) -> bool:
         return bool(self._removed & location.within)
+
+    def removes_checkout(self, checkout: Whereabouts) -> bool:
+        """Like `removes`, for a project whose whole location is no longer known."""
+        own = {checkout.real_path, checkout.repository or checkout.real_path}
+        parents = {str(parent) for path in own for parent in Path(path).parents}
+        is_outside_git = bool(checkout.mount) and not checkout.repository
+        around = self._removed if is_outside_git else self._removed_repositories
+        return bool(own & self._removed or parents & around)
 
     def adding(self, new: Exclusion, max_removed: int) -> Exclusions:
         """Add an exclusion, which also decides whether the earlier ones of its repository are removed or local."""

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import math
 import secrets
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from p2pmods.builds.projects.git.location import UNKNOWN, Location
 from p2pmods.builds.projects.known.privacy_hints import PrivacyHints
@@ -20,6 +21,17 @@ if TYPE_CHECKING:
 
 UNREAD: Final = "it has not been read yet"
 ID_SIZE: Final = 8  # bytes
+_HOUR: Final = 3600  # seconds
+
+
+class Whereabouts(NamedTuple):
+    """The fields of a `KnownProject` that decide whether it has moved on."""
+
+    real_path: str
+    at: float
+    is_added: bool
+    mount: str = ""
+    repository: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +84,8 @@ class KnownProject:
     is_confirmed: bool = field(default=False, kw_only=True)  # its `settings` are those for downloading its modules
     confirmed_private: tuple[PrivateLists, ...] = field(default=(), kw_only=True)  # `settings` always include these
     hints: PrivacyHints = field(default=PrivacyHints(), kw_only=True)
+    mount: str = field(default="", kw_only=True)  # the mount point of its disk, if that is known
+    is_deleted: bool = field(default=False, kw_only=True)  # its directory was found to be gone while it rested
     is_local: bool = False  # an exclusion covers it
     real_path: str = ""
     id: bytes = field(default_factory=lambda: secrets.token_bytes(ID_SIZE))
@@ -80,6 +94,11 @@ class KnownProject:
     def repository(self) -> str:
         """The name of its repository, which all worktrees share. A project outside a repository stands for itself."""
         return self.location.repository or self.real_path or self.directory
+
+    @property
+    def checkout(self) -> Whereabouts:
+        at = math.ceil(self.at / _HOUR) * _HOUR  # Otherwise each command would change it.
+        return Whereabouts(self.real_path or self.directory, at, self.is_added, self.mount, self.location.repository)
 
     @property
     def lists(self) -> dict[str, tuple[Need, ...]]:

@@ -128,6 +128,8 @@ def _encode_use(project: KnownProject) -> dict[str, Any]:
         "at": project.at,
         "checked_out_at": project.checked_out_at,
         "real_path": project.real_path,
+        "mount": project.mount,
+        "deleted": project.is_deleted,
         "id": project.id.hex(),
         "added": project.is_added,
         "settings_confirmed": project.is_confirmed,
@@ -254,6 +256,8 @@ def _parse(journal: Path, saved: Any) -> Saved:
             go_lines=_parse_go_lines(item.get("go_lines", ())),
             problem=str(item.get("problem", "")),
             is_confirmed=is_confirmed,
+            mount=str(item.get("mount", "")),
+            is_deleted=bool(item.get("deleted")),
             confirmed_private=decode_lists(item.get("confirmed_private", item["private"] if is_confirmed else ())),
             hints=PrivacyHints(
                 owners=decode_paths(tuple(item.get("owners", ()))),

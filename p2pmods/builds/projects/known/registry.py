@@ -3,6 +3,9 @@
 A project is a directory with a go.mod or a go.work. The node learns of one when a command uses it, and never scans
 the disk. A project that has not been used for a month is *resting*: the node remembers what it needed, but neither
 reads its directory nor downloads anything for it, until a command uses it again.
+
+A resting project whose directory is deleted has *moved on*, and protects nothing. It stays on the list, because its
+private patterns still apply, and because the clock may be wrong or the directory may be restored.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.errors import UserError
 from p2pmods.base.util.listeners import Listeners
 from p2pmods.builds.projects.git.location import UNKNOWN, Location, locate, real_path, working_trees
+from p2pmods.builds.projects.known.deletion import is_absent, listed_mounts, mount_point
 from p2pmods.builds.projects.known.exclusions import Exclusion, Exclusions
 from p2pmods.builds.projects.known.known_project import UNREAD, BuildSettings, Committed, KnownProject, NeedPool
 from p2pmods.builds.projects.known.overflow import beyond_limits
@@ -36,6 +40,7 @@ from p2pmods.protocol.replication.needs import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
+    from p2pmods.builds.projects.known.known_project import Whereabouts
     from p2pmods.builds.projects.known.privacy_hints import PrivacyHints
     from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.config.values.private_lists import PrivateLists
@@ -73,7 +78,7 @@ class Projects:
         self.on_changed: Listeners[[Iterable[ModuleVersion]]] = Listeners()
         self._limits = limits
         self._file = ProjectsFile(data)
-        self._clock = clock
+        self.clock = clock
         self.file = self._file.state
         self._lock = self.file.lock
         self._loaded: dict[str, KnownProject] | None = None  # Oldest first. It is replaced, never changed.
@@ -97,7 +102,7 @@ class Projects:
         if projects is not (loaded := self._loaded) and loaded is not None:
             times = sorted(project.at for project in loaded.values() if not project.is_added)
             self._use_times = loaded, times
-        count = bisect_right(times, self._clock() - self._limits.project_ttl)
+        count = bisect_right(times, self.clock() - self._limits.project_ttl)
         if count != self._resting_count:
             self._resting_count = count
             self._version += 1
@@ -133,24 +138,43 @@ class Projects:
 
     def all(self) -> list[KnownProject]:
         """Return the projects that are not resting, newest first, except that the `missing` ones come last."""
-        now = self._clock()
+        now = self.clock()
         active = [project for project in self.known() if not self._is_resting(project, now)]
         return sorted(active, key=lambda project: project.directory in self.missing)
 
     def resting(self) -> list[KnownProject]:
-        """Return the resting projects, newest first. Their directories may be gone without being `missing`."""
-        now = self._clock()
-        return [project for project in self.known() if self._is_resting(project, now)]
+        """Return the resting projects that have not moved on, newest first."""
+        now = self.clock()
+        return [project for project in self.known() if not project.is_deleted and self._is_resting(project, now)]
+
+    def moved_on(self) -> list[KnownProject]:
+        return [project for project in self.known() if project.is_deleted and self.is_resting(project)]
+
+    def mark_deleted(self, results: Iterable[tuple[KnownProject, bool, str]]) -> None:
+        """Set `is_deleted` and `mount` of each project, unless it has changed since its directory was checked."""
+        with self._lock:
+            changed = {
+                old.directory: replace(old, is_deleted=is_deleted, mount=mount)
+                for old, is_deleted, mount in results
+                if (old.is_deleted, old.mount) != (is_deleted, mount) and self._projects.get(old.directory) is old
+            }
+            if changed:
+                self._loaded = self._projects | changed
+                self._version += 1
+                self._is_unsaved = True
 
     def known(self) -> list[KnownProject]:
-        """Return both the active and the resting projects, newest first."""
+        """Return all projects, including those that have moved on, newest first."""
         return list(reversed(self._projects.values()))
 
     def find(self, directory: str) -> KnownProject | None:
         """Return the project in `directory`, under any of its names."""
         return self._projects.get(self._names.get(real_path(directory), directory))
 
-    def _is_resting(self, project: KnownProject, now: float) -> bool:
+    def is_resting(self, project: KnownProject | Whereabouts) -> bool:
+        return self._is_resting(project, self.clock())
+
+    def _is_resting(self, project: KnownProject | Whereabouts, now: float) -> bool:
         return not project.is_added and now - project.at >= self._limits.project_ttl
 
     def unconfirmed(self) -> list[str] | None:
@@ -184,8 +208,9 @@ class Projects:
         self.extend_exclusions(real, location)
         if needs is not None and _may_be_vendored(directory, mode):
             needs = None
+        mount = mount_point(real, listed_mounts())
         with self._lock:
-            known = self._located(directory, real, location)
+            known = replace(self._located(directory, real, location), mount=mount)
             if known.is_added or not self.exclusions.removes(location):
                 self._touch(known, settings, None if self.is_read(known) else needs, mode)
 
@@ -208,8 +233,9 @@ class Projects:
         location = _locate_build(directory, mode)
         self.extend_exclusions(real, location)
         exclusion = Exclusion(real, is_removed=False).located()
+        mount = mount_point(real, listed_mounts())
         with self._lock:
-            known = self._located(directory, real, location)
+            known = replace(self._located(directory, real, location), mount=mount)
             if not known.is_added:
                 self._check_room_to_add(known)
             if is_local:
@@ -241,30 +267,60 @@ class Projects:
         """Return the known or a new project, with the `location` of one more command."""
         if (known := self._projects.get(directory)) is None:
             return KnownProject(directory, real_path=real, location=location)
+        if known.is_deleted:  # This may be another checkout under the same name.
+            known = replace(_without_needs(known), is_deleted=False, problem=UNREAD if self.is_followed else "")
         both = replace(location.after(known.location), is_known=location.is_known and known.location.is_known)
         return replace(known, real_path=real, location=both)
 
-    def remove(self, directory: str) -> bool:
+    def remove(self, directory: str, forgotten: Mapping[str, Whereabouts] | None = None) -> bool:
         """Forget the projects of a repository, and do not learn of them again. Raises UserError.
 
-        Return whether there was a project in `directory`.
+        A deleted part of a repository that still exists, such as a worktree, is removed alone. Return whether there
+        was a project in `directory`, either on the list or among the `forgotten` ones.
         """
-        known = self._projects.get(directory)  # Its disk may not respond.
-        real = (known and known.real_path) or real_path(directory)
-        if known is None and real not in self._names and not os.path.lexists(real):
+        checkouts = {**(forgotten or {}), **{name: project.checkout for name, project in self._projects.items()}}
+        known = checkouts.get(directory)  # Its disk may not respond.
+        real = known.real_path if known else real_path(directory)
+        inside = {name: item for name, item in checkouts.items() if Path(item.real_path).is_relative_to(real)}
+        same = {name for name, item in inside.items() if item.real_path == real}
+        repository = max((inside[name].repository for name in same), default="")
+        absent = self._find_absent({real, repository or real})
+        is_repository_left = bool(repository) and repository not in absent
+        if real in absent and (is_repository_left or not same):
+            self._remove_deleted(inside)
+            return bool(inside)
+        if not same and not os.path.lexists(real):
             return False  # A mistyped name must not remove the repository around it.
         self.locate_exclusions()
         exclusion = Exclusion(real, is_removed=True)
-        exclusion = self._locate_all([exclusion]).get(exclusion, exclusion)
+        if real not in absent:
+            exclusion = self._locate_all([exclusion]).get(exclusion, exclusion)
+        exclusion = exclusion.at(Location(repository))
         with self._lock:
-            same = self._projects.keys() & {directory, self._names.get(real)}
-            for name in same:
-                exclusion = exclusion.at(self._projects[str(name)].location)
             new = Exclusions([exclusion])
             others = (project for name, project in self._projects.items() if name not in same)
             self._set_all([project for project in others if not new.removes(project.location)])
             self._set_exclusions(self.exclusions.adding(exclusion, self._limits.max_removed), must_save=True)
         return bool(same)
+
+    def _find_absent(self, directories: set[str]) -> set[str]:
+        from p2pmods.builds.projects.project_read_threads import read_all  # See `_locate_all`.
+
+        results = read_all(directories, is_absent, self._limits.directory_timeout)
+        return {name for name in results if results[name]}
+
+    def _remove_deleted(self, checkouts: Mapping[str, Whereabouts]) -> None:
+        """Let projects move on at once, as if they had never been used."""
+        if not checkouts:
+            return
+        with self._lock:
+            projects = self._projects.copy()
+            for name, checkout in checkouts.items():
+                old = projects.get(name) or KnownProject(name, real_path=checkout.real_path)
+                projects[name] = replace(_without_needs(old), at=0.0, is_added=False, is_deleted=True)
+            self._set_all(projects.values())
+            # A new object makes the catalog and the used files follow at once.
+            self._set_exclusions(self.exclusions.with_items(self.exclusions.items), must_save=True)
 
     def locate_exclusions(self) -> Exclusions:
         """Return `exclusions`. The first call finds their repositories, which earlier releases did not save."""
@@ -400,7 +456,8 @@ class Projects:
         if self._is_removed(new):
             self._forget({new.directory})
         elif (old is None or old.problem == UNREAD) and self._may_exceed_limits(new.repository):
-            self._forget(beyond_limits(self.known(), self.missing, self._limits))
+            gone = self.missing.union(project.directory for project in self.moved_on())
+            self._forget(beyond_limits(self.known(), gone, self._limits))
 
     def _may_exceed_limits(self, repository: str) -> bool:
         return (
@@ -433,7 +490,7 @@ class Projects:
         must_save: bool = False,
     ) -> None:
         settings = replace(settings, private=_lists_after_use(project, without_goproxy(settings.private)))
-        old, now = self._projects.get(project.directory), self._clock()
+        old, now = self._projects.get(project.directory), self.clock()
         project = self._with_mode(project, replace(mode or BuildMode(toolchain=settings.toolchain), at=now))
         if needs is not None and len(project.modes) > 1:  # The command knows only its own.
             needs = _with_earlier(needs, project)
@@ -462,7 +519,7 @@ class Projects:
 
     def restore_modes(self) -> None:
         """Bring back the modes that expired only because the clock was ahead."""
-        oldest = self._clock() - self._limits.project_ttl
+        oldest = self.clock() - self._limits.project_ttl
 
         def restore(old: KnownProject) -> KnownProject:
             expired = tuple(mode for mode in old.expired_modes if mode.at <= oldest)
@@ -520,7 +577,7 @@ class Projects:
     def _save(self, *, must_save: bool = False) -> None:
         self._pool = None  # This frees the needs that no project has any longer.
         self._is_unsaved = False
-        self._saved_at = self._clock()
+        self._saved_at = self.clock()
         saved = Saved(list(self._projects.values()), self.exclusions, self._teams, self.stamps.copy())
         problem = self._file.write(saved)
         if problem and must_save:
@@ -547,6 +604,11 @@ def _lists_after_use(project: KnownProject, command: tuple[PrivateLists, ...]) -
 def _confirmed(project: KnownProject, private: Iterable[PrivateLists]) -> KnownProject:
     settings = replace(project.settings, private=tuple(dict.fromkeys(without_goproxy(private))))
     return replace(project, settings=settings, is_confirmed=True, confirmed_private=settings.private)
+
+
+def _without_needs(project: KnownProject) -> KnownProject:
+    committed = replace(project.committed, incoming=(), old=())
+    return replace(project, listed=(), build=(), fetched=(), rest=(), committed=committed)
 
 
 def _with_earlier(needs: Needs, project: KnownProject) -> Needs:

@@ -12,6 +12,7 @@ import math
 import time
 from contextlib import suppress
 from functools import partial
+from itertools import count
 from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
@@ -19,7 +20,8 @@ import trio
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import StoreError
 from p2pmods.base.system.state_files import DamagedFile
-from p2pmods.builds.projects.known.known_project import distinct
+from p2pmods.builds.projects.known.known_project import Whereabouts, distinct
+from p2pmods.builds.projects.retention.checkouts import CheckoutWatch
 from p2pmods.builds.projects.retention.last_needs import MERGED, PUBLISHED, Entry, LastNeeds, Owner, Sighting, State
 from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.state_file import StateFile
@@ -35,6 +37,7 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
 
 OWN_PUBLISHED: Final = Owner("", "", PUBLISHED)
+_POLLS_PER_CHECK: Final = 3  # of the resting projects' directories
 _POLLS_PER_SAVE: Final = 12  # while only the projects in sight change, which are saved elsewhere too
 
 
@@ -74,6 +77,7 @@ class LastCopies:
         self._projects = projects
         self._inventory = inventory
         self._saves = saves
+        self._watch = CheckoutWatch(projects)
         self.file = StateFile(store.data, DeclaredFile.LAST_NEEDS)
         self._record: LastNeeds | None = None
         self._saved: LastNeeds | None = None
@@ -85,11 +89,13 @@ class LastCopies:
         recorded = None
         self._save_interval = _POLLS_PER_SAVE * interval
         try:
-            while True:
+            for poll in count():
                 await trio.sleep_until(next_tick(interval))
-                if recorded != self._projects.version or self._is_save_due():
+                if poll % _POLLS_PER_CHECK == 0:
+                    await trio.to_thread.run_sync(self.check_directories)
+                if recorded != self.version or self._is_save_due():
                     await foreground.wait_idle()
-                    recorded = self._projects.version
+                    recorded = self.version
                     with suppress(StoreError):  # Eviction reports it.
                         await trio.to_thread.run_sync(self.record)
                     await trio.to_thread.run_sync(self.file.flush)
@@ -98,6 +104,23 @@ class LastCopies:
                 self._save_interval = 0.0
                 if self._record is not None and self._is_save_due():
                     self._save_later(self._record)
+
+    @property
+    def version(self) -> object:
+        """A value that changes whenever the needs of this machine may have. Never blocks."""
+        return self._projects.version, self._watch.deleted
+
+    def check_directories(self) -> None:
+        """Find out which resting projects have been deleted. This works even without the record."""
+        self._watch.check(self.forgotten())
+
+    def forgotten(self) -> dict[str, Whereabouts]:
+        """Return the projects that only the record still has, by directory, or none if it cannot be read."""
+        with suppress(StoreError):
+            checkouts = (self._record or self.record()).checkouts
+            known = {project.directory for project in self._projects.known()}
+            return {name: item for name, item in checkouts.items() if name not in known}
+        return {}
 
     def _is_save_due(self) -> bool:
         record, saved = self._record, self._saved
@@ -111,7 +134,7 @@ class LastCopies:
         """Return the record, including all that the node can see now. This writes nothing."""
         with self.file.lock:
             before = self._record or self._read()
-            self._record = before.after(self._look(), self._inventory.find)
+            self._record = before.after(self._look(before), self._inventory.find)
             if self._is_save_due():
                 self._save_later(self._record)
             return self._record
@@ -126,6 +149,7 @@ class LastCopies:
 
     def interest(self, team_demand: Mapping[str, Demand]) -> Interest:
         """Return what the deletion rule must know about the projects. `team_demand` is `Plan.demand`."""
+        self.check_directories()
         projects, record = self._projects.all(), self.record()
         own = {
             need.name: Demand.OWN
@@ -169,14 +193,24 @@ class LastCopies:
         alone = {need._replace(size=file.size) for need, file in zips.items() if not holders[need]}
         return sorted(alone)
 
-    def _look(self) -> Sighting:
+    def _look(self, before: LastNeeds) -> Sighting:
         sighting = Sighting()
         for project in self._projects.known():
+            sighting.checkouts[project.directory] = project.checkout
+            if project.is_deleted and self._projects.is_resting(project):
+                sighting.moved_on.add(project.directory)
+                continue
             for part, needs in (("listed", project.listed), ("fetched", project.fetched), ("rest", project.rest)):
                 owner = Owner("", "", f"{part} {project.directory}")
                 sighting.needs[owner] = needs
                 if project.problem:
                     sighting.incomplete.add(owner)
+        may_be_added = self._projects.exclusions.confirmed is not None  # The list was lost.
+        for name in {owner.directory for owner in before.entries} - {"", *sighting.checkouts}:
+            checkout = before.checkouts.get(name) or Whereabouts(name, self._projects.clock(), may_be_added)
+            sighting.checkouts[name] = checkout
+            if self._watch.has_moved_on(checkout):
+                sighting.moved_on.add(name)
         sighting.needs[OWN_PUBLISHED] = _encodable(map(Need._make, self._store.file_rows.published_files()))
         sighting.incomplete.add(OWN_PUBLISHED)  # The index does not list a file that was damaged.
         for team in self.teams():
