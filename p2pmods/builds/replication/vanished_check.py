@@ -4,11 +4,13 @@ Eviction assumes that a public zip can be downloaded again. But a proxy may drop
 cached would not notice until it had deleted its copy.
 
 So the node probes the upstream for each needed zip about once in two weeks. A download or a probe for a build counts
-too. A copy from a peer is first probed after two weeks, unless a teammate claims that it has vanished. The schedule
-follows the wall clock, because laptops sleep.
+too. The schedule follows the wall clock, because laptops sleep.
 
 One 404 proves nothing, so it only makes a zip *missing*. The zip has *vanished* if it is still missing a little later
 while the proxy passes a control request. A mirror caches its own failures, so the next two probes come early.
+
+A curated mirror lacks many healthy versions, so the user is told only if the upstream once had the zip. To find that
+out, a copy from elsewhere is first probed after an hour, or at once if a teammate claims that it has vanished.
 """
 
 from __future__ import annotations
@@ -28,7 +30,8 @@ from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import StoreError
 from p2pmods.config.settings.network_policy import Purpose
 from p2pmods.protocol.replication.needs import Need
-from p2pmods.sources.upstream.blocked_versions import MAX_CONTROL_ZIPS, Availability, Controls
+from p2pmods.sources.upstream.blocked_versions import MAX_CONTROL_ZIPS, Availability, Controls, NotServed
+from p2pmods.store.datadir.vanished import Absence
 from p2pmods.store.index.zip_checks import ZipCheck
 from p2pmods.store.trust.evidence import SourceKind
 
@@ -45,6 +48,7 @@ if TYPE_CHECKING:
     from p2pmods.proxy.fetch.limits import PolicyLimits
     from p2pmods.proxy.fetch.upstream_block_check import UpstreamBlockCheck
     from p2pmods.sources.upstream.goproxy_list import Upstream
+    from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
     from p2pmods.store.types import StoredFile
 
@@ -104,6 +108,7 @@ class VanishedCheck:
     last_copies: LastCopies
     upstream: Upstream
     block_check: UpstreamBlockCheck
+    module_cache: ModuleCache | None
     privacy: Privacy
     network: NetworkPolicy
     gate: CopyGate
@@ -185,10 +190,12 @@ class VanishedCheck:
         """Return the wait before the next probe of a zip."""
         interval = CHECK_INTERVAL - zlib.crc32(name.encode()) % DAY  # This spreads a project's probes over a day.
         if check.missing_since is None:
-            if not is_claimed:
-                return _Wait(check.at, interval)
-            return _Wait(check.at, DAY if check.served_by else 0)
+            if is_claimed:
+                return _Wait(check.at, DAY if check.served_by else 0)
+            return _Wait(check.at, interval if check.served_by or self._is_origin(Need(name).key) else HOUR)
         if name in self.store.vanished.names():
+            if self.store.vanished.absence(name) is None:  # An earlier release has listed it.
+                return _Wait(check.at, 0)
             growing = RECHECK_FACTOR * (check.at - check.missing_since)
             return _Wait(check.at, min(max(growing, HOUR), interval))
         # Another GOPROXY list may never have had the zip. Its 404 matters only if that list stays in use.
@@ -256,20 +263,60 @@ class VanishedCheck:
             return True
         if not self._next_probe(name, check, is_claimed=name in self._plan.claimed).is_over(time.time()):
             return True
-        if check.missing_since is None or name in self.store.vanished.names():
+        if check.missing_since is None:
             return await self.block_check.probe_now(key.module)
-        result = Availability.UNKNOWN
+        result: NotServed | Availability = Availability.UNKNOWN
         controls = await trio.to_thread.run_sync(self._controls, key)
         with trio.move_on_after(self.limits.confirmation_timeout):
             result = await self.upstream.confirm_absent(key, controls)
         if result is Availability.SERVED:
             self.store.zip_checks.record_served(key.module, self.upstream.id)
             self._planned_state = None  # This zip is now the best control.
-        elif result is Availability.ABSENT:
-            self.store.zip_checks.record_missing(key.module)
-            self.store.vanished.add([name])
-            log.info("the upstream no longer serves a version that a project needs", module=str(key.module))
+        elif isinstance(result, NotServed):
+            await self._record_absence(key, check, result)
+        elif name in self.store.vanished.names():  # The upstream may refuse it as malware by now.
+            return await self.block_check.probe_now(key.module)
         return result is not Availability.UNKNOWN
+
+    async def _record_absence(self, key: FileKey, check: ZipCheck, response: NotServed) -> None:
+        name, vanished = str(key), self.store.vanished
+        was_served = await trio.to_thread.run_sync(self._was_served, key, check)
+        before = vanished.absence(name)
+        # A later claim does not count, because it may be the echo of this node's own.
+        is_known = name in self._plan.claimed if before is None else before.was_served
+        absence = Absence(response.reason, is_known or response.is_takedown or was_served)
+        self.store.zip_checks.record_missing(key.module)
+        vanished.add([name], absence)
+        if absence.was_served and absence != before:
+            log.info(
+                "the upstream no longer serves a version that a project needs",
+                module=str(key.module),
+                reason=vanished.reason(name),
+            )
+
+    def _was_served(self, key: FileKey, check: ZipCheck) -> bool:
+        """Return whether this machine's own records show that the present proxies once had the zip. Blocks."""
+        if check.served_by == self.upstream.id or self._is_origin(key):
+            return True
+        copy = self._public_copy(key)
+        is_from_go = copy is not None and copy.source.kind is SourceKind.MODULE_CACHE
+        return is_from_go and not check.served_by and not self._has_go_bypassed_proxies()
+
+    def _has_go_bypassed_proxies(self) -> bool:
+        """Return whether `go` has cloned any public repository. A clone's URL need not resemble its module's path."""
+        if self.module_cache is None or all(step.kind != "direct" for step in self.upstream.steps):
+            return False
+        return any(map(self.privacy.counts_as_public, self.module_cache.cloned_repositories()))
+
+    def _is_origin(self, key: FileKey) -> bool:
+        """Return whether the zip came from one of the present proxies.
+
+        Go's default proxy has served every version that the checksum database lists.
+        """
+        if self.privacy.has_default_upstream():
+            return True
+        copy = self._public_copy(key)
+        return copy is not None and any(step.redacted == copy.source.id for step in self.upstream.steps if step.url)
 
     def _controls(self, key: FileKey) -> Controls:
         """Choose zips of other modules, because the versions of one module tend to vanish together. Blocks."""

@@ -46,7 +46,7 @@ def vanished_advice(versions: list[VanishedVersion]) -> list[str]:
 def reason_texts(version: VanishedVersion) -> list[str]:
     """Quote the proxy, if its response is known. It may say that the version is malware."""
     reason = version.get("reason")
-    return [f"the proxy says: {printable(reason, 500)}"] if reason else []
+    return [f"the proxy says: {printable(reason, 700)}"] if reason else []
 
 
 def copies_text(version: VanishedVersion) -> str:

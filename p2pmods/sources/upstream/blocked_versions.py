@@ -18,6 +18,7 @@ from __future__ import annotations
 import itertools
 import math
 import os
+import re
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from enum import Enum, auto
@@ -29,6 +30,7 @@ from p2pmods.base.errors import NotFound
 from p2pmods.go.gomod.gosumdb import PUBLIC_NAME
 from p2pmods.sources.upstream.clearance import ZIP_CONTROL_PATH
 from p2pmods.sources.upstream.errors import (
+    FailedAttempt,
     MalwareNotice,
     MalwareRefusal,
     PolicyRefusal,
@@ -42,7 +44,7 @@ from p2pmods.sources.upstream.limits import ResourceKind
 from p2pmods.sources.upstream.sink import BytesSink
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from p2pmods.go.gomod.goproxy import ProxyStep
     from p2pmods.sources.upstream.proxy.client import ProxyClient
@@ -56,6 +58,7 @@ _DENIAL_STATUSES: Final = (401, 403, 407, 451)
 _SUMDB_CONTROL_PATH: Final = f"sumdb/{PUBLIC_NAME}/supported"
 _TREE_HEAD_START: Final = b"go.sum database tree\n"
 _TEMPORARY_REASONS: Final = ("timed out", "temporarily unavailable")  # A mirror reports its own failures with a 404.
+_TAKEDOWN_WORDS: Final = re.compile(r"(?<!\S)(malware|malicious|taken down|takedown|dmca)\b", re.IGNORECASE)
 MAX_CONTROL_ZIPS: Final = 3  # If this many other modules are missing too, the proxy is at fault.
 
 
@@ -77,6 +80,14 @@ class Controls:
     zips: tuple[str, ...]
     sumdb: str
     origin: str
+
+
+@dataclass(frozen=True, slots=True)
+class NotServed:
+    """The `reason` that a working proxy gives for lacking a zip, and whether that says that it took the zip down."""
+
+    reason: str
+    is_takedown: bool
 
 
 @dataclass(slots=True)
@@ -138,24 +149,37 @@ class PolicyClient:
             raise refusal
         return result
 
-    async def confirm_absent(self, path: str, controls: Controls) -> Availability:
-        """Probe for a public zip, and return ABSENT only if every proxy lacks it and one passes a control request."""
-        statuses: dict[ProxyStep, int | None] = {}
+    async def confirm_absent(self, path: str, controls: Controls) -> NotServed | Availability:
+        """Probe for a public zip, which is NotServed if every proxy lacks it and one passes a control request."""
+        failures: dict[ProxyStep, FailedAttempt] = {}
         for step in itertools.takewhile(lambda step: step.url, self._steps):
             try:
                 await self._probe_proxy(str(step.url), path, None, reads_body=True)
             except UpstreamFailed as error:
                 if not isinstance(error, NotFound) or any(text in error.reason for text in _TEMPORARY_REASONS):
                     return Availability.UNKNOWN
-                statuses[step] = error.attempts[-1].status
+                failures[step] = error.attempts[-1]
             else:
                 return Availability.SERVED
-        origins = [step for step in statuses if step.redacted == controls.origin]
-        for step in origins or statuses:
+        origins = [step for step in failures if step.redacted == controls.origin]
+        for step in origins or failures:
             with suppress(UpstreamFailed):
-                if await self._passes_control(str(step.url), path, statuses[step], controls):
-                    return Availability.ABSENT
+                if await self._passes_control(str(step.url), path, failures[step].status, controls):
+                    return await self._find_takedown(failures) or NotServed(failures[step].reason, is_takedown=False)
         return Availability.UNKNOWN
+
+    async def _find_takedown(self, failures: Mapping[ProxyStep, FailedAttempt]) -> NotServed | None:
+        for step, failure in failures.items():
+            if _TAKEDOWN_WORDS.search(failure.reason) or await self._is_deliberate(str(step.url), failure.status):
+                return NotServed(failure.reason, is_takedown=True)
+        return None
+
+    async def _is_deliberate(self, base: str, status: int | None) -> bool:
+        """Return whether `status` is a 410 from a proxy that answers 404 for an unknown zip."""
+        if status != 410:
+            return False
+        unknown = await self._control_request(base, ZIP_CONTROL_PATH, None)
+        return unknown is not None and unknown.attempts[-1].status == 404
 
     async def _passes_control(self, base: str, path: str, status: int | None, controls: Controls) -> bool:
         """Return whether a proxy works, although it has answered `status` for the zip `path`. Raises UpstreamFailed.
@@ -166,10 +190,8 @@ class PolicyClient:
             with suppress(UpstreamFailed):
                 await self._probe_proxy(base, other, None, reads_body=True)
                 return True
-        if status == 410:  # That is deliberate if an unknown zip gets a 404.
-            unknown = await self._control_request(base, ZIP_CONTROL_PATH, None)
-            if unknown is not None and unknown.attempts[-1].status == 404:
-                return True
+        if await self._is_deliberate(base, status):
+            return True
         if len(controls.zips) >= MAX_CONTROL_ZIPS or base.startswith("file:"):
             return False
         if b"module" in await self._read(base, f"{path.removesuffix('.zip')}.mod", ResourceKind.MOD):

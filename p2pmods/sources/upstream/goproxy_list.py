@@ -37,7 +37,7 @@ from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.values.proxy_order import before_upstream, is_among
 from p2pmods.config.values.values import is_loopback_host
 from p2pmods.go.gomod.module import FileKey, FileKind, escape_path, escape_version, unescape_path
-from p2pmods.sources.upstream.blocked_versions import Availability, Controls, PolicyClient
+from p2pmods.sources.upstream.blocked_versions import Availability, Controls, NotServed, PolicyClient
 from p2pmods.sources.upstream.errors import (
     Abandoned,
     LoginRejected,
@@ -264,7 +264,7 @@ class Upstream:
             on_error=partial(self._record_error, route, path),
         )
 
-    async def confirm_absent(self, key: FileKey, controls: Controls) -> Availability:
+    async def confirm_absent(self, key: FileKey, controls: Controls) -> NotServed | Availability:
         """Check whether the proxies really lack a public zip; see `PolicyClient.confirm_absent`."""
         route = self._privacy.route(key.module.path)
         if self.is_forced_offline or not route.uses_proxies:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from p2pmods.store.datadir.layout import Layout
 
-MAX_REASON_LENGTH: Final = 300
+MAX_REASON_LENGTH: Final = 700  # characters: the status, and as much of the body as `go` shows
 
 
 class Absence(NamedTuple):

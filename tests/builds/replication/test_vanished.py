@@ -13,6 +13,7 @@ import trio
 
 from p2pmods.builds.replication import vanished_check
 from p2pmods.builds.replication.vanished_check import DAY, HOUR, VanishedCheck
+from p2pmods.cli.report.status_summary import vanished_section
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults as faults
@@ -162,16 +163,57 @@ async def test_a_paused_node_sends_nothing_and_an_outage_costs_few_probes(world,
     assert 0 < len(set(world.upstream.probes)) <= 3
 
 
-async def test_another_list_counts_only_after_two_weeks(world, calendar):
+async def test_a_zip_that_another_list_never_had_is_protected_after_two_weeks_but_not_reported(world, calendar):
     await calendar.start(WIDGET, GADGET)
     async with FakeUpstream(sumdb=world.log.respond).running() as other:
         other.files = dict(world.upstream.files)
         other.remove(WIDGET)
         await calendar.restart(upstream=other.url)
         await calendar.advance(40 * DAY)
-        assert await calendar.vanished() == set()
+        assert calendar.node.node.store.vanished.names() == set()
         await calendar.advance(15 * DAY)
-        assert await calendar.vanished() == {WIDGET}
+        await calendar.restart(upstream=other.url)
+        assert calendar.node.node.store.vanished.names() == {f"{WIDGET}.zip"}
+        assert await calendar.vanished() == set()
+
+
+@pytest.mark.parametrize(
+    ("status", "text", "is_default", "expected"),
+    [
+        (404, "example.org/malware is not approved", False, set()),
+        (404, "not found", True, {WIDGET}),
+        (404, "removed as malware", False, {WIDGET}),
+        (410, "gone", False, {WIDGET}),
+    ],
+)
+async def test_a_teammates_zip_is_reported_only_if_the_proxy_once_had_it(
+    world, cluster, calendar, monkeypatch, status, text, is_default, expected
+):
+    world.publish(WIDGET), world.publish(GADGET)
+    ann = await start(cluster, "ann")
+    bob = calendar.node = await start(cluster, "bob", ann)
+    await add_project(world, ann, WIDGET, GADGET)
+    await wait_kept(bob, WIDGET), await wait_kept(bob, GADGET)
+    await cluster.stop(ann)
+    monkeypatch.setattr(bob.node.commands.privacy, "has_default_upstream", lambda: is_default)
+    world.upstream.fault(WIDGET.path, faults.status(status, text))
+    for days in (15, 30):
+        await calendar.advance(days * DAY)
+        assert bob.node.store.vanished.names() == {f"{WIDGET}.zip"}
+        assert await calendar.vanished() == expected
+
+
+async def test_a_version_from_an_earlier_release_gains_the_proxys_words_as_plain_text(world, calendar):
+    await calendar.start(WIDGET, GADGET)
+    world.upstream.fault(WIDGET.path, faults.status(404, "malware\x1b[2J\nhint: " + "x" * 5000))
+    await calendar.advance(15 * DAY)
+    (world.directory / "ann" / "vanished.json").write_text(json.dumps({"zips": [f"{WIDGET}.zip"]}))
+    node = await calendar.restart()
+    assert await calendar.vanished() == {WIDGET}
+    await calendar.advance(0)
+    (line,) = [line for line in vanished_section(await node.status(), 5) if "malware" in line]
+    assert line.isprintable()
+    assert len(line) < 800
 
 
 async def test_a_private_path_is_neither_probed_nor_used_as_a_control(world, calendar):
@@ -218,7 +260,8 @@ async def test_a_copy_is_probed_at_once_only_if_a_teammate_passes_it_on_as_vanis
     await add_project(world, ann, WIDGET, GADGET)
     await wait_kept(bob, WIDGET), await wait_kept(bob, GADGET)
     await cluster.stop(ann)
-    assert await calendar.advance(HOUR) == []
+    assert await calendar.advance(0) == []
+    assert len(set(await calendar.advance(HOUR))) == 2
     world.upstream.remove(WIDGET)
     await calendar.advance(40 * DAY)
     assert await calendar.vanished() == {WIDGET}
