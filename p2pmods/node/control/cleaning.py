@@ -1,4 +1,4 @@
-"""Implements `p2pmods clean`: evict the zips that nobody needs and that can be downloaded again.
+"""Implements `p2pmods clean`: evict the zips that no project needs and that can be downloaded again.
 
 It applies the deletion rule with a wish for all the space, and a need for none.
 """
@@ -39,6 +39,7 @@ def clean(commands: StoreCommands) -> CleanReport:
         if not _came_from_a_proxy(commands, row):
             file.backup = Backup.NONE
     chosen = trio.from_thread.run(eviction.choose, Shortage(wished=math.inf))
+    trio.from_thread.run(commands.projects.used_files.forget, {str(file.key) for file in chosen})
     report = empty_report()
     report["linked"] = {"files": store.linked.files, "bytes": store.linked.bytes}
     report["offline"] = probes.has_failed
@@ -73,16 +74,14 @@ def _none() -> TrafficReport:
 
 
 def _demand(commands: StoreCommands) -> dict[str, Demand]:
-    """Return the files that any member has announced or is about to, the used ones and the listed projects'."""
-    teams = commands.projects.last_copies.teams()
-    used = trio.from_thread.run(commands.projects.used_files.names)
-    names = used.union(*(team.announced() for team in teams))
+    """Return the files of the announced and the listed projects. Recent use by a command does not count."""
+    last_copies = commands.projects.last_copies
+    announced = set[str]().union(*(team.announced() for team in last_copies.teams()))
+    names = announced & last_copies.record().names
     projects = commands.projects.projects
     own = {need.name for project in projects.all() for need in project.rest}
     listed = {report["directory"] for report in commands.projects.resting()}
     own.update(need.name for project in projects.resting() if project.directory in listed for need in project.needs())
-    if not teams:
-        own |= used
     return dict.fromkeys(names, Demand.ANNOUNCED) | dict.fromkeys(own, Demand.OWN)
 
 

@@ -286,8 +286,17 @@ class Workday:
             if cache == "go":
                 self.clean_module_cache(member)
             else:
-                self.note(member.name, "p2pmods clean")
-                member.p2pmods("clean")
+                self._clean_node(member)
+
+    def _clean_node(self, member: Workstation) -> None:
+        """Run `p2pmods clean`, by which the member gives up the modules that no project needs anymore."""
+        self.note(member.name, "p2pmods clean")
+        modules = member.data / "modules"
+        zips = list(modules.rglob("*.zip"))
+        member.p2pmods("clean")
+        names = (file.relative_to(modules).with_suffix("").as_posix() for file in zips if not file.exists())
+        if freed := [name.replace("!", "").replace("/@v/", " ") for name in names]:
+            self.runs[:] = [run for run in self.runs if run.member is not member or not _may_need(run.command, freed)]
 
     def clean_module_cache(self, member: Workstation) -> None:
         if member is self._site.twinned:
@@ -440,6 +449,12 @@ class Workday:
     def shell(self, machine: Workstation, directory: Path, line: str) -> None:
         self.note(machine.name, f"{directory.name}$ {line.replace(_COMMIT, 'git commit')}")
         machine.shell(line, directory)
+
+
+def _may_need(command: Command, versions: Sequence[str]) -> bool:
+    """Return whether a command may need the zip of a `path version` in lowercase. No go.sum lists those of a tool."""
+    sums = "".join(file.read_text() for file in command.source.rglob("*.sum")).lower()
+    return command.kind == "tool" or any(f"{version} h1:" in sums for version in versions)
 
 
 def _imports_among(packages: Sequence[Package], directory: Path) -> list[Package]:

@@ -104,13 +104,14 @@ async def test_info_file_is_served_whether_its_go_mod_is_cached_or_missing(world
     )
 
 
-async def test_clean_keeps_a_used_file_even_before_it_is_announced(world, cluster):
+async def test_clean_frees_a_used_file_and_forgets_its_use(world, cluster):
     world.limits = replace(world.limits, projects=replace(QUICK, poll_interval=3600))
     world.publish()
     ann = await start(cluster, "ann")
     await ann.file(WIDGET, "zip")
     await ann.wait_proven()
-    assert (await ann.control("POST", "clean", {}))["team"]["files"] == 1
+    assert (await ann.control("POST", "clean", {}))["freed"]["files"] == 1
+    assert ann.node.commands.projects.used_files.recent() == []
 
 
 @pytest.mark.parametrize("is_local", [False, True])

@@ -100,13 +100,12 @@ async def test_version_is_not_made_up_if_the_proxy_denies_it_or_the_user_asks(wo
     assert str(GADGET) in (await go(node, shop, line, check=False)).stderr.decode()
 
 
-async def test_tool_survives_both_cleans(world):
+async def test_tool_survives_the_cleaning_of_gos_cache(world):
     install = f"install -n {GADGET.path}/cmd/tool@{publish_tool(world, GADGET).version}"
     home = write_files(world.directory / "home", {"notes": ""})
     async with world.node(replicate="own") as node:
         await go(node, home, install)
         await node.wait_proven()
         shutil.rmtree(f"{home}-cache")
-        assert (await node.control("POST", "clean", {}))["projects"]["files"] == 1
         world.upstream.fault("/", upstream_faults.status(503))
         await go(node, home, install)

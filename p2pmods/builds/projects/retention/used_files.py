@@ -29,7 +29,7 @@ from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.protocol.replication.needs import MAX_NAME, Need, parse_need
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Container, Iterable, Mapping
     from pathlib import Path
 
     from p2pmods.base.concurrency.foreground import Foreground
@@ -146,10 +146,17 @@ class UsedFiles:
         uses = self.recent() if self.is_sharing else []
         return [(caller, need) for caller, need in uses if caller.is_shared and is_included(caller.location)]
 
-    async def names(self) -> set[str]:
-        """Return the names of the recently used files, including those that were served a moment ago."""
+    async def forget(self, names: Container[str]) -> None:
+        """Forget the uses of these files so far, so that the node does not download them again."""
         await self.update()
-        return {need.name for _, need in await trio.to_thread.run_sync(self.recent)}
+        async with self._updating:
+            await trio.to_thread.run_sync(self._drop, names)
+
+    def _drop(self, names: Container[str]) -> None:
+        days = self._load()
+        rest = {(caller, need): day for (caller, need), day in days.items() if need.name not in names}
+        if len(rest) < len(days):
+            self._save(rest)
 
     def recent(self) -> list[tuple[Caller, Need]]:
         """Return the uses of the last 30 days, the most recent first. Blocks."""
