@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING
 
 import structlog
@@ -16,6 +17,7 @@ from p2pmods.node.control.running_node_commands import NodeCommands
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from p2pmods.base.reports.last_copies import LeaveReport
     from p2pmods.base.reports.status import StatusReport
     from p2pmods.builds.projects.reports import ProjectReports
     from p2pmods.node.build_core import CoreParts, NodeContext
@@ -82,6 +84,7 @@ def build_control(
         cooldown_report=fetch.cooldown.report,
         is_withheld=lambda path: path in ingest.prover.module_cache_paths.withheld,
         spared=lambda: ingest.prover.spared,
+        depart=partial(_depart, core, ingest, projects),
     )
     file_commands = FileCommands(
         store,
@@ -111,3 +114,26 @@ def build_control(
         publisher=publisher,
         go_sessions=go_sessions,
     )
+
+
+async def _depart(core: CoreParts, ingest: IngestParts, projects: ProjectReports, name: str) -> LeaveReport:
+    """Leave a team, and delete the copies that were kept for it."""
+    from p2pmods.builds.replication.departure import Departure  # A temporary node starts without replication.
+
+    async def leave() -> bool:
+        has_left = await core.swarms.leave(name)
+        await ingest.write_behind.wait_empty()
+        return has_left
+
+    team = core.swarms.team(name)
+    if team is None:
+        return {"left": await leave()}
+    departure = Departure(
+        team=name,
+        mesh=core.swarms.find_mesh(team.setting),
+        is_shared=team.patterns.matches,
+        leave=leave,
+        projects=projects,
+        evicting=ingest.disk_limiter.evicting,
+    )
+    return await departure.run()

@@ -73,6 +73,10 @@ class KeptFiles:
                 sizes[key, h1] = None
         return sizes
 
+    def is_unrequested(self, file: StoredFile) -> bool:
+        """Return whether the file was copied for a teammate, and no local client has requested it since."""
+        return file.is_pinned and self._pinned.is_expendable(file.path)
+
     def _has_pinned_row(self, key: FileKey) -> bool:
         return any(kind is key.kind for kind, _, _ in self._core.side_tables.pinned(key.module))
 
@@ -94,6 +98,12 @@ class KeptFiles:
         pinned = {file.key.module.version for file in self._pinned.files_of_path(path)}
         return pinned.union(held.version for held in self._core.file_proxy.versions(path))
 
+    def zips(self, path: str) -> set[ModuleVersion]:
+        """Return the versions of the module `path` that have a zip."""
+        pinned = {file.key.module for file in self._pinned.files_of_path(path) if file.key.kind is FileKind.ZIP}
+        stored = self._core.file_proxy.versions(path)
+        return pinned.union(ModuleVersion(path, held.version) for held in stored if held.zip)
+
     def versions_by_hash(self, path: str, *, only_requested: bool = False) -> set[str]:
         """Return the versions of `path` that have a file which is not refused, but is served only by its hash.
 
@@ -105,6 +115,10 @@ class KeptFiles:
         return {file.key.module.version for file in files}
 
     # All modules
+
+    def paths_by_hash(self) -> set[str]:
+        """Return the module paths that have a file which is served only by its hash."""
+        return set(self._core.side_tables.pinned_paths())
 
     def all(self) -> Iterator[StoredFile]:
         """Yield all files that are not known to be damaged."""

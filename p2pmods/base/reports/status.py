@@ -293,5 +293,6 @@ class StatusReport(TypedDict):
     serves_remote: NotRequired[bool]  # whether `listen` is an address other than loopback
     rules: NotRequired[RulesReport]
     config: NotRequired[ConfigReport]
+    denied_private: NotRequired[list[str]]  # the denied private versions that are still in the data directory
     refused_in_use: NotRequired[list[RefusedVersion]]  # only in `status --json`: taken from Go's module cache
     bucket: NotRequired[BucketReport]  # only if a bucket is configured

@@ -9,6 +9,7 @@ projects and copies the teammates' ones:
 - `exchange.py` gossips the members' catalogs, and `team.py` saves them.
 - `plan.py` works out what to announce and what to keep, using the rules in `p2pmods.protocol.replication`.
 - `team_needs.py` passes on the files of absent members, and `confirmations.py` asks who keeps a file.
+- `departure.py` deletes the private copies when this machine leaves the team.
 - `toolchains.py` chooses the Go toolchains that this machine would need for them, which `keeper.py` fetches.
 - `copier.py` downloads the files from peers. `seed_queue.py` gives it the extra files that peers ask a seed to copy.
 

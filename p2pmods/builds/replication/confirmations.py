@@ -6,6 +6,8 @@ weeks old, and two nodes could each delete their copy because the other has one.
 So only a direct answer counts. A node confirms a file after reading it back, and only if its own record of last needs
 protects the file from eviction. It confirms nothing between its own question and the deletion that follows. Of the
 nodes that delete a file, the last one to ask therefore relies on members that still have it.
+
+A member that leaves also asks about files that no project needs. Nobody protects those, so any intact copy counts.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.concurrency.supervision import stop_if_cancelled
-from p2pmods.base.errors import MalformedData, PeerError, StoreError
+from p2pmods.base.errors import MalformedData, PeerError, PeerRefused, StoreError
 from p2pmods.builds.projects.retention.last_needs import State
 from p2pmods.builds.replication.team_needs import TeamNeeds
 from p2pmods.protocol.replication.messages import MAX_CONFIRMED, ConfirmKept, KeptFiles
@@ -27,7 +29,7 @@ from p2pmods.protocol.transfer import bitfield
 from p2pmods.protocol.transfer.messages import BUSY
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Sequence
+    from collections.abc import Collection, Container, Sequence
 
     from p2pmods.builds.projects.retention.last_copies import LastCopies
     from p2pmods.builds.replication.exchange import CatalogExchange
@@ -38,6 +40,9 @@ if TYPE_CHECKING:
 
 ENOUGH_COPIES: Final = 2  # on other members
 TIMEOUT: Final = 60.0  # seconds for one answer; the responder reads files for half of that
+LEAVING_TIMEOUT: Final = 300.0  # seconds for all answers to a member that leaves
+BUSY_DELAYS: Final = (0.0, 0.5, 1.0, 2.0)  # seconds before each attempt; a teammate answers one member at a time
+ANY_COPY: Final = 1  # the SIZE of a line whose file need not be protected
 
 
 class Confirmations:
@@ -85,27 +90,62 @@ class Confirmations:
             await call.refuse(BUSY, "this node cannot confirm copies now")
             return
         kept = set[Need]()
+        exempt = {
+            need for need in needs if need.size == ANY_COPY and need.h1 and mesh.policy.is_team_module(need.path)
+        }
         self._evicting.acquire_nowait()
         try:
             with trio.move_on_after(TIMEOUT / 2), suppress(StoreError):
-                await trio.to_thread.run_sync(self._read_back, TeamNeeds.of(team, frozenset()), needs, kept)
+                await trio.to_thread.run_sync(self._read_back, TeamNeeds.of(team, frozenset()), needs, exempt, kept)
         finally:
             self._evicting.release()
         bits = sum(1 << number for number, need in enumerate(needs) if need in kept)
         await call.reply(KeptFiles(bitfield.pack(bits, len(needs))))
 
-    def _read_back(self, team: TeamNeeds, needs: Sequence[Need], kept: set[Need]) -> None:
-        """Add the intact and protected files to `kept`. Only the team's own projects count, so others stay hidden."""
-        protected = {need.name for need in team.needs_in(self._last_copies.record())}
+    def _read_back(self, team: TeamNeeds, needs: Sequence[Need], exempt: Collection[Need], kept: set[Need]) -> None:
+        """Add the intact files to `kept`, if they are protected, or are `exempt` and no project needs them.
+
+        Only the team's own projects count, so others stay hidden.
+        """
+        record = self._last_copies.record()
+        confirmable = {need.name for need in team.needs_in(record)}
+        confirmable.update(need.name for need in exempt if need.name not in record.names)
         self._last_copies.file.flush()  # The teammate is about to rely on this record.
         for need in dict.fromkeys(needs):
             stop_if_cancelled()
             key = need.key
-            if need.name not in protected or self._store.refusal(key) is not None:
+            if need.name not in confirmable or self._store.refusal(key) is not None:
                 continue
             copies = self._store.kept.copies(key, need.h1)
             if copies and not self._store.find_damaged(copies) and copies[0].path.exists():
                 kept.add(need)
+
+
+async def find_one_copy(mesh: Mesh, needs: Collection[Need], needed: Container[str]) -> set[Need]:
+    """Return the files that any online teammate confirms. It must also protect those whose names are `needed`."""
+    unconfirmed = {need if need.name in needed else need._replace(size=ANY_COPY): need for need in needs}
+    asked = set[str]()
+    with trio.move_on_after(LEAVING_TIMEOUT):
+        for delay in BUSY_DELAYS:
+            if not unconfirmed or not (nodes := mesh.suppliers() - asked - {mesh.node_id}):
+                break
+            await trio.sleep(delay)
+            for node in sorted(nodes):
+                if await _strike_confirmed(mesh, node, unconfirmed):
+                    asked.add(node)
+    return set(needs).difference(unconfirmed.values())
+
+
+async def _strike_confirmed(mesh: Mesh, node: str, unconfirmed: dict[Need, Need]) -> bool:
+    """Remove the lines that `node` confirms. Return False if it is busy, and so worth asking again."""
+    lines = sorted(unconfirmed)
+    try:
+        for start in range(0, len(lines), MAX_CONFIRMED):
+            for line in await _ask(mesh, node, lines[start : start + MAX_CONFIRMED]):
+                del unconfirmed[line]
+    except (PeerError, MalformedData) as error:
+        return not (isinstance(error, PeerRefused) and error.code == BUSY)
+    return True
 
 
 async def _ask(mesh: Mesh, node: str, needs: Sequence[Need]) -> list[Need]:

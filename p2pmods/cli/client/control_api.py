@@ -78,8 +78,8 @@ class RunningNode(TypedClient):
             node = f"the node (process {self.pid}, {self.api})"
             raise UserError(with_retry_hint(f"lost the connection to {node}: {describe_error(error)}")) from error
 
-    def delete(self, path: str) -> Any:
-        return self._call("DELETE", path, None)
+    def delete(self, path: str, timeout: float = LIMITS.response_timeout) -> Any:
+        return self._call("DELETE", path, None, timeout)
 
     def upload(self, session_url: str, target: str, user: str, file: IO[bytes]) -> PublishReport:
         """Publish a module zip by sending all of `file` to `target` under `session`, which is a session's URL.

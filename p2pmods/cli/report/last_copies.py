@@ -50,6 +50,8 @@ def last_copy_warnings(data: Path, team: str | None = None, *, published: Sequen
     if report["versions"]:
         yield _warning(report["versions"])
         yield from _export_hints(data, report["go_sum"])
+        if team is None:
+            yield "hint: the export can mix several teams' or clients' private code, so check it before you share it"
     if count := report["unconfirmed"]:
         yield f"warning: cannot check whether teammates still have {plural(count, 'private or vanished version')}"
         yield f"hint: run this again with replication on; if the node is not running, {start_hint(data)}"

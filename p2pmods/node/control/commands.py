@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.reports.alarms import AlarmReport, AlarmsReport, ClearReport
     from p2pmods.base.reports.dashboard import RefusedReport
-    from p2pmods.base.reports.last_copies import LastCopiesReport
+    from p2pmods.base.reports.last_copies import LastCopiesReport, LeaveReport
     from p2pmods.base.reports.mesh import InviteReport, JoinReport, SwarmReport, SwarmsReport
     from p2pmods.base.reports.modules import CleanReport, RemovalReport, SearchReport, VerifyReport, WhyReport
     from p2pmods.base.reports.projects import ProjectsReport, VanishedReport
@@ -291,7 +291,9 @@ async def _join(node: CommandTarget, request: ControlRequest) -> JoinReport:
 
 
 @route("DELETE", "swarms")
-async def _leave(node: CommandTarget, request: ControlRequest) -> object:
+async def _leave(node: CommandTarget, request: ControlRequest) -> LeaveReport:
+    if "copies" in request.query and node.commands.depart is not None:
+        return await node.commands.depart(request.rest)
     return {"left": await node.swarms.leave(request.rest, is_uninstalling="uninstall" in request.query)}
 
 

@@ -15,6 +15,7 @@ from p2pmods.node.control.store_reports import status_report
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Sequence
 
+    from p2pmods.base.reports.last_copies import LeaveReport
     from p2pmods.base.reports.modules import CooldownReport, DamagedFile
     from p2pmods.base.reports.projects import ProjectsSummary
     from p2pmods.base.reports.status import StatusReport
@@ -39,7 +40,7 @@ class StoreCommands:
 
     `privacy` is None if the settings cannot be read. Counts that depend on Go's module cache
     are unknown until `is_scanned()` is true. `build_status` assembles the status report around `store_status`.
-    `upstream` returns None if the settings cannot be read. Only a running node passes the last two arguments;
+    `upstream` returns None if the settings cannot be read. Only a running node passes the last three arguments;
     `PublicPaths` explains `is_withheld`.
     """
 
@@ -57,12 +58,14 @@ class StoreCommands:
     cooldown_report: Callable[[ModuleVersion], Awaitable[CooldownReport | None]] = _no_cooldown
     is_withheld: Callable[[str], bool] = lambda _path: False
     spared: Callable[[], frozenset[str]] = frozenset  # see `Prover.spared`
+    depart: Callable[[str], Awaitable[LeaveReport]] | None = None  # see `Departure`
 
     def __post_init__(self) -> None:
         self._project_threads = trio.CapacityLimiter(64)  # A blocked directory must not use up the store's threads.
         self.project_summary: ProjectsSummary | None = None  # as of the last `count_held`
         self._counted: tuple[int | None] | None = None  # the result of `count_held`, kept for the next `unproven`
         self._private: int | None = None  # the number of private modules at the last `count_held`
+        self._denied: list[str] = []  # the denied ones among them
 
     def is_unverifiable(self, path: str) -> bool:
         """Return whether the node must not look up the module in the checksum database."""
@@ -88,7 +91,18 @@ class StoreCommands:
             if self.is_scanned():
                 paths = Counter(path for path, _ in self.store.counts.unproven_zips())
                 self._private = sum(count for path, count in paths.items() if self.is_private(path))
+        with suppress(StoreError):
+            self._denied = self._find_denied()
         return (self._count_unproven(),)
+
+    def _find_denied(self) -> list[str]:
+        """Return the denied private versions whose zips are in the data directory. Only covered paths are read."""
+        store, rules = self.store, self.store.rules
+        if not rules:
+            return []
+        paths = filter(rules.covers, store.kept.paths_by_hash().union(store.counts.unproven_by_path()))
+        modules = (module for path in filter(self.is_private, paths) for module in store.kept.zips(path))
+        return sorted(str(module) for module in modules if rules.denial(module) is not None)
 
     def status(self) -> StatusReport:
         """Return `status --json`, except for `build_cache`, which has to be read in a thread."""
@@ -102,6 +116,8 @@ class StoreCommands:
         )  # These also refresh the zip counts.
         report = status_report(statistics, self.unproven(), disk_limit, usage, self.store.counts.zip_counts())
         report["held"]["private"] = self._private
+        if self._denied:
+            report["denied_private"] = self._denied
         if self.project_summary is not None:
             report["projects"] = self.project_summary
         return report

@@ -28,6 +28,7 @@ from p2pmods.cli.installer.service.activation import held_address, start_hint
 from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import mesh_advice, mesh_rows, source_name, swarm_text, swarms_of
+from p2pmods.cli.report.private_copies import denied_lines
 from p2pmods.cli.report.projects import notice_lines
 from p2pmods.cli.report.rule_reach import local_rule_hints
 from p2pmods.cli.report.session_summary import missing_text, sources_text
@@ -137,6 +138,7 @@ def _print_status(report: StatusReport, directory: Path, *, as_json: bool, verbo
     lines += _rule_hints(report, directory)
     if "projects" in report:
         lines += not_kept_lines(report["projects"], is_running=report["api"] is not None)
+    lines += denied_lines(report.get("denied_private", []))
     for line in (*lines, *_stopped_docker_lines(report, directory), *_hint_to_agree(report, directory)):
         echo(line)
 

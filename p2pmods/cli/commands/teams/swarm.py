@@ -491,13 +491,18 @@ def leave(name: str, data: Path | None) -> None:
     is_known = saved is not None or _is_member(directory, name)
     with connect_to_node(directory) as node:
         has_left = (saved is None or name in saved) and node.delete(f"swarms/{quote(name, safe='')}")["left"]
+    finish_leaving(name, directory, has_left=has_left, was_broken=saved is None, is_known=is_known)
+
+
+def finish_leaving(name: str, directory: Path, *, has_left: bool, was_broken: bool, is_known: bool = True) -> None:
+    """Report the node's response, and update Go's settings. `was_broken` refers to the file of joined teams."""
     if not has_left:
         raise UserError(
             f"cannot leave {printable(name)}: this node has not joined a team with that name\n"
             f"hint: list your teams with `{suggest('swarm list')}`; if this one comes from the `swarm` setting, "
             "change the setting instead"
         )
-    if saved is None:
+    if was_broken:
         echo(f"Replaced {FILE_NAME}, and kept the broken file as a backup in {directory}.")
     if not is_known:
         # Any of these patterns may belong to another team, so no later change of teams may remove them.

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from p2pmods.base.errors import P2pmodsError, UserError
 from p2pmods.base.problems import Problem
 from p2pmods.base.suggested_commands import suggest
+from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory
@@ -21,6 +22,7 @@ from p2pmods.cli.commands.teams.team_plan import choose_team, current_teams
 from p2pmods.cli.installer.plan import is_in_go_settings
 from p2pmods.cli.options import data_option, team_option, yes_option
 from p2pmods.cli.report.last_copies import last_copy_warnings
+from p2pmods.cli.report.private_copies import left_copy_lines
 from p2pmods.cli.terminal.output import echo, require_yes
 from p2pmods.config.state.build_cache_switch import is_on
 from p2pmods.store.datadir.identity_file import saved_node_id
@@ -29,6 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from pathlib import Path
 
+    from p2pmods.base.reports.last_copies import LeaveReport
     from p2pmods.base.reports.team import TeamReport
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config.state.joined_swarms import PrivateSwarm
@@ -38,8 +41,9 @@ if TYPE_CHECKING:
 @yes_option
 @data_option
 def leave(name: str | None, data: Path | None, *, skip_confirmation: bool) -> None:
-    """Tells the online members, and deletes the team's secret from this machine. If the node is in no other swarm,
-    the `go` command stops using it.
+    """Tells the online members, and deletes the team's secret from this machine. Also deletes the private modules
+    that it kept only for teammates, if one of them confirms a copy. If the node is in no other swarm, the `go`
+    command stops using it.
 
     Examples:
       p2pmods team leave
@@ -54,11 +58,14 @@ def leave(name: str | None, data: Path | None, *, skip_confirmation: bool) -> No
                 f"cannot leave team {team.name}: this machine is its last administrator", hint=_appoint_hint(report)
             )
         echo(f"This leaves team {team.name} and restores Go's settings. To return, you will need a new invite.")
-        echo(f"The team's modules stay on this disk until you run `{suggest('rm')}` or `{suggest('uninstall')}`.")
+        echo("It deletes the private modules that were kept only for teammates, if one of them confirms a copy.")
         for line in last_copy_warnings(directory, team.name):
             echo(line)
         require_yes(skip=skip_confirmation)
-        swarm.leave(team.name, directory)
+        result: LeaveReport = node.delete(f"swarms/{team.name}?copies=1", LIMITS.upload_timeout)
+        swarm.finish_leaving(team.name, directory, has_left=result["left"], was_broken=False)
+        for line in left_copy_lines(result.get("copies")):
+            echo(line)
         remaining = node.get("swarms")["swarms"]
     _warn_if_unheard(report)
     if not remaining:
