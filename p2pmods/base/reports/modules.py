@@ -4,7 +4,7 @@ from typing import Any, NotRequired, Required, TypedDict
 
 from p2pmods.base.reports.alarms import AlarmSummary
 from p2pmods.base.reports.common import SourceReport, TrafficReport
-from p2pmods.base.reports.projects import TeamUseReport, VanishedVersion
+from p2pmods.base.reports.projects import ProtectionReport, TeamUseReport, VanishedVersion
 
 
 class EvidenceReport(TypedDict, total=False):
@@ -126,6 +126,7 @@ class WhyReport(TypedDict):
     projects: NotRequired[list[str]]  # the directories of this machine's projects that use it
     resting: NotRequired[list[str]]  # those of the resting projects that last used it
     used_by: NotRequired[list[str]]  # both, as a text for each repository
+    protected: NotRequired[list[ProtectionReport]]
     team: NotRequired[TeamUseReport | None]
     vanished: NotRequired[VanishedVersion | None]
 

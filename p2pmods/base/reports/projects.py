@@ -83,6 +83,15 @@ class RepositoryReport(TypedDict):
     copies: CopiesReport | None  # the fewest of any project
 
 
+class ProtectionReport(TypedDict):
+    """One reason why the node does not delete the last copies of some `versions`, each a PATH@VERSION."""
+
+    reason: str  # a `Cause`
+    directory: str  # that of this machine's project, or empty
+    text: str  # for people
+    versions: list[str]
+
+
 class VanishedVersion(TypedDict):
     """A public version that the upstream no longer serves."""
 
@@ -92,6 +101,7 @@ class VanishedVersion(TypedDict):
     resting: list[str]  # those of its resting projects
     used_by: NotRequired[list[str]]  # both, as a text for each repository
     copies: int  # machines that keep the zip, including this one; Go's module cache does not count
+    protected: NotRequired[list[ProtectionReport]]
     here: bool  # whether this machine keeps it
     reason: NotRequired[str]  # the proxy's response, or "" if it is unknown
 
@@ -120,6 +130,7 @@ class ProjectsReport(TypedDict):
 
     projects: list[ProjectReport]
     resting: NotRequired[list[RestingProject]]
+    protected: NotRequired[list[ProtectionReport]]  # for the cached versions that those projects do not need
     repositories: NotRequired[list[RepositoryReport]]
     removed: NotRequired[list[str]]  # the real paths of the directories and repositories that the user has removed
     replication: NotRequired[ReplicationReport | None]

@@ -12,6 +12,7 @@ from p2pmods.base.errors import StoreError
 from p2pmods.base.util.repositories import ACTIVE, describe, repository_rows
 from p2pmods.builds.projects.gaps import Progress, gap_reports
 from p2pmods.builds.projects.known.known_project import UNREAD
+from p2pmods.builds.projects.retention.protections import Cause
 from p2pmods.builds.projects.review.withheld_reasons import Reason
 from p2pmods.config.values.private_lists import narrow
 from p2pmods.go.gomod.patterns import Patterns
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
         ProjectReport,
         ProjectsReport,
         ProjectsSummary,
+        ProtectionReport,
         ReplicationReport,
         RepositoryReport,
         RestingProject,
@@ -92,7 +94,7 @@ class ProjectReports:
         """
         reports = [report for report in self._reports(proxies) if report["added"] or report["exists"]]
         resting = self.resting()
-        return {
+        result: ProjectsReport = {
             "projects": reports,
             "resting": resting,
             "repositories": repository_rows(reports, resting),
@@ -100,6 +102,17 @@ class ProjectReports:
             "replication": self.replication(),
             "unconfirmed": self.projects.unconfirmed(),
         }
+        with suppress(StoreError):  # The other keys do not depend on the record of last needs.
+            result["protected"] = self._other_protections({item["directory"] for item in (*reports, *resting)})
+        return result
+
+    def _other_protections(self, shown: set[str]) -> list[ProtectionReport]:
+        """Explain the protected zips on this machine that the projects in the `shown` directories do not need."""
+        record = self.last_copies.record()
+        lists = {id(entry.needs): entry.needs for owner, entry in record.entries.items() if owner.directory in shown}
+        explained = {need.name for needs in lists.values() for need in needs}
+        kept = self.inventory.find([need for need in record.needs if need.is_zip and need.name not in explained])
+        return self.last_copies.protections({need.name for need in kept})
 
     def summary(self) -> ProjectsSummary:
         """Return `projects` of `status --json`."""
@@ -132,8 +145,12 @@ class ProjectReports:
         names = self.store.vanished.reported()
         if modules is not None:
             names &= {f"{module}.zip" for module in modules}
-        elif names:
-            names &= {need.name for need in self.last_copies.needed()}
+        protected: dict[str, list[ProtectionReport]] = {name: [] for name in names}
+        for item in self.last_copies.protections(names):
+            for version in item["versions"]:
+                protected[f"{version}.zip"].append({**item, "versions": [version]})
+        if modules is None:
+            names &= {name for name in names if any(item["reason"] != Cause.LEFT for item in protected[name])}
         needs = [Need(name) for name in sorted(names) if not self.inventory.is_refused(name)]
         if not needs:
             return {"count": 0, "versions": []}
@@ -149,6 +166,7 @@ class ProjectReports:
                 "resting": [place["directory"] for place in resting[need.name]],
                 "used_by": used_by(active[need.name], resting[need.name]),
                 "copies": len(holders[need]) + (need.key in stored),
+                "protected": protected[need.name],
                 "here": need.key in stored,
                 "reason": self.store.vanished.reason(need.name),
             }

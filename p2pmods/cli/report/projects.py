@@ -9,6 +9,7 @@ from p2pmods.base.errors import printable
 from p2pmods.base.suggested_commands import command_line, suggest
 from p2pmods.base.util.repositories import MAX_TARGETS, ROOT, describe, paths_text, repository_rows, with_paths
 from p2pmods.cli.installer.service.activation import start_hint
+from p2pmods.cli.report.protections import protection_lines
 from p2pmods.cli.terminal.output import ago, hint_lines, plural, table
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.node.control.health import damaged_project_list
@@ -43,9 +44,10 @@ def project_lines(report: ProjectsReport, *, is_running: bool, last_hint: str = 
         notes += [f"Not confirmed yet: {printable(text, 1000)}" for text in waiting]
         notes += hint_lines(damage.advice)
     resting = report.get("resting", [])
+    others = protection_lines(report.get("protected", []))
     if not projects and not resting:
         advice = f"build a project, or run `{suggest('projects add')}` in its directory" * (unconfirmed is None)
-        return ["No projects are known yet.", *notes, *hint_lines(advice)]
+        return ["No projects are known yet.", *notes, *hint_lines(advice), *others]
     repositories = repository_rows(projects, resting)
     details = {item["directory"]: _readiness(item) for item in projects}
     rows = []
@@ -77,6 +79,7 @@ def project_lines(report: ProjectsReport, *, is_running: bool, last_hint: str = 
         *lines,
         *(["", *notes] if notes else []),
         *hint_lines(_get_advice(repositories), last_hint),
+        *others,
     ]
 
 

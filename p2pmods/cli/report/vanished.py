@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import printable
 from p2pmods.base.suggested_commands import suggest
+from p2pmods.cli.report.protections import MAX_COMMANDS, deletion_advice, removal_advice
 from p2pmods.cli.terminal.output import first_few, hint_lines, plural, table
 
 if TYPE_CHECKING:
@@ -40,7 +41,20 @@ def vanished_advice(versions: list[VanishedVersion]) -> list[str]:
     if any(item["here"] for item in versions):
         advice += f"; until then, back up each project with `{suggest('export DIR')}`"
     absent = [printable(f"{item['module']}@{item['version']}", 500) for item in versions if not item["here"]]
-    return [advice, *(f"to look for a copy and keep it here, run `{suggest(f'get {name}')}`" for name in absent[:1])]
+    return [
+        advice,
+        *(f"to look for a copy and keep it here, run `{suggest(f'get {name}')}`" for name in absent[:1]),
+        *_ending_advice(versions),
+    ]
+
+
+def _ending_advice(versions: list[VanishedVersion]) -> list[str]:
+    """Name the commands that end the warning where replacing the dependency does not."""
+    protections = [item for version in versions for item in version.get("protected", [])]
+    of_others = [item for item in protections if not item["directory"]]
+    # A release tag of a project in use may need the version too.
+    names = dict.fromkeys(printable(item["versions"][0], 500) for item in of_others or protections[:1])
+    return [*removal_advice(protections), *map(deletion_advice, list(names)[:MAX_COMMANDS])]
 
 
 def reason_texts(version: VanishedVersion) -> list[str]:
@@ -68,4 +82,5 @@ def project_names(version: VanishedVersion | WhyReport) -> list[str]:
 
 
 def _users(version: VanishedVersion) -> str:
-    return "needed by " + (first_few(project_names(version), MAX_PROJECTS) or "a teammate's or former project")
+    names = project_names(version) or [printable(item["text"], 1000) for item in version.get("protected", [])]
+    return "needed by " + (first_few(names, MAX_PROJECTS) or "a teammate's or former project")

@@ -6,12 +6,13 @@ therefore not import the parts of a running node.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 import trio
 
-from p2pmods.base.errors import UserError, printable
+from p2pmods.base.errors import StoreError, UserError, printable
 from p2pmods.builds.buildcache.report import build_cache_status, who_compiled
 from p2pmods.builds.projects.known.registry import BuildSettings
 from p2pmods.builds.projects.reports import used_by, users_of
@@ -133,6 +134,8 @@ async def _why(node: CommandTarget, request: ControlRequest) -> WhyReport:
     report["resting"] = [place["directory"] for place in resting]
     report["used_by"] = used_by(active, resting)
     report["team"] = team
+    with suppress(StoreError):  # The other keys do not depend on the record of last needs.
+        report["protected"] = await trio.to_thread.run_sync(reports.last_copies.protections, {f"{module}.zip"})
     report["vanished"] = vanished[0] if vanished else None
     report["private"] = node.commands.is_private(module.path)
     if compiled := await trio.to_thread.run_sync(who_compiled, node.commands.store.data, str(module)):
@@ -187,7 +190,8 @@ async def _edit_projects(node: CommandTarget, request: ControlRequest) -> object
     if (action := body.get("action")) not in ("add", "remove", "use"):
         raise invalid_field("action", "add, remove or use")
     if action == "remove":
-        return {"removed": await node.commands.in_project_thread(partial(projects.remove, directory))}
+        forgotten = await trio.to_thread.run_sync(node.commands.projects.last_copies.forgotten)
+        return {"removed": await node.commands.in_project_thread(partial(projects.remove, directory, forgotten))}
     private = body.private_lists()
     if node.commands.privacy is not None:
         private = node.commands.privacy.with_order(private, body.goproxy())

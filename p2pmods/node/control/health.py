@@ -477,6 +477,7 @@ def _projects(report: StatusReport) -> Iterator[Finding]:
         text = "copying has stopped: the cache is full of modules that may exist nowhere else"
         advice = (
             f"raise the limit with `{suggest('config set disk_limit SIZE')}`, "
+            f"remove a project that `{suggest('projects')}` lists with `{suggest('projects remove DIR')}`, "
             f"or delete a version that nobody needs with `{suggest('rm MODULE@VERSION')}`"
         )
         yield notice("projects", text, advice)

@@ -96,6 +96,14 @@ def test_returning_member_takes_back_its_files_although_others_still_pass_them_o
     assert (record.needs, passed_on(record), record.former) == ({new, unlisted}, {new}, (old.name,))
 
 
+def test_newcomer_protects_a_published_zip_that_its_member_has_lost():
+    listed = {OWNERS[2]: (Need(FILES[0].name.replace(".zip", ".mod")),)}
+    offered = {Owner("team", MEMBERS[0], INHERITED): dict.fromkeys(FILES[:2], 0)}
+    record = LastNeeds().after(sighting_of(listed, MEMBERS, passed_on=offered), list)
+    assert record.after(sighting_of(listed, MEMBERS), list) is record
+    assert {need for need in record.needs if need.is_zip} == {FILES[0]._replace(size=0)}
+
+
 def test_team_whose_catalogs_are_unknown_keeps_its_entries():
     record = LastNeeds().after(sighting_of({OWNERS[0]: (FILES[0],)}, MEMBERS), list)
     assert record.after(Sighting(), lambda _: []) is record

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import shutil
 import time
+from functools import partial
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -105,6 +107,57 @@ async def test_version_is_released_when_its_author_returns_and_moves_on(world, c
     await wait_until(lambda: protected(bob) == protected(cy) == {NEW_LIB})
     assert has_copy(bob, LIB)
     assert bob.node.commands.projects.last_copies.interest({}).worth(str(LIB_ZIP)) is Worth.MOVED_ON
+
+
+async def test_removing_a_deleted_worktree_ends_its_protection_in_the_team_and_leaves_its_repository(world, cluster):
+    async def reasons(node):
+        report = await node.control("GET", "projects")
+        return {item["reason"]: item["versions"] for item in report["protected"]}
+
+    world.publish(LIB, recorded=False), world.publish(NEW_LIB, recorded=False)
+    ann = await start(cluster, "ann", environ=WITH_GIT)
+    git(write_files(world.directory / "shop", {"README": ""}), "init")
+    shop = await add_project(world, ann, LIB, name="shop")
+    git(shop, "commit", "--allow-empty", "-m", "Start")
+    git(shop, "worktree", "add", "../try")
+    files = project_files(world, NEW_LIB)
+    worktree = write_files(world.directory / "try", files)
+    await ann.control("POST", "sessions", {"go_sum": files["go.sum"], "project": str(worktree)})
+    bob = await start(cluster, "bob", ann)
+    await wait_until(lambda: has_copy(bob, LIB) and has_copy(bob, NEW_LIB) and protected(bob) == {LIB, NEW_LIB})
+    shutil.rmtree(worktree)
+    assert await wait_until(partial(reasons, ann)) == {"deleted": [str(NEW_LIB)]}
+    await ann.control("POST", "projects", {"action": "remove", "project": str(worktree)})
+    await wait_until(lambda: protected(ann) == protected(bob) == offered(ann) == {LIB})
+    assert (has_copy(ann, NEW_LIB), has_copy(bob, NEW_LIB)) == (True, True)
+
+
+async def test_live_project_gets_space_before_that_of_an_absent_member(world, cluster, days, monkeypatch):
+    monkeypatch.setattr(build_replication, "_disk_budget", lambda _context: 300_000)
+    ann = await start(cluster, "ann")
+    await add_project(world, ann, world.publish(LIB, noise(200_000), recorded=False))
+    bob = await start(cluster, "bob", ann)
+    await wait_copies(ann, 2)
+    await cluster.stop(ann)
+    days.append(35)
+    await wait_until(lambda: offered(bob) == {LIB})
+    cy = await start(cluster, "cy", bob)
+    await add_project(world, cy, world.publish(NEW_LIB, noise(200_000), recorded=False), name="live")
+    await wait_until(lambda: has_copy(bob, NEW_LIB))
+    assert (has_copy(bob, LIB), protected(bob)) == (True, {LIB, NEW_LIB})
+
+
+async def test_last_copy_of_a_removed_project_goes_when_space_is_needed(world, cluster):
+    ann = await cluster.start("ann", replicate="own")
+    toy = await add_project(world, ann, world.publish(WIDGET, noise(100_000)))
+    await wait_until(lambda: has_copy(ann, WIDGET))
+    await cluster.stop(ann)
+    world.upstream.remove(WIDGET)
+    evict_quickly(world)
+    ann = await cluster.start("ann", replicate="own", disk_limit=DiskLimit(50_000, None))
+    await wait_summary(ann, lambda summary: summary["replication"]["last_copy_bytes"])
+    await ann.control("POST", "projects", {"action": "remove", "project": str(toy)})
+    await wait_until(lambda: not has_copy(ann, WIDGET))
 
 
 async def test_hidden_project_stays_protected_but_is_not_passed_on(world, cluster, days):

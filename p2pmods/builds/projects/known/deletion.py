@@ -39,7 +39,7 @@ def is_absent(path: str | Path) -> bool:
     return False
 
 
-def is_deleted(directory: str, mount: str, mounts: set[str]) -> bool:
+def is_deleted(directory: str, mount: str, mounts: set[str], used_at: float) -> bool:
     """Return whether a real path is known to be gone. `mount` was its `mount_point`, or "" if none was saved."""
     if not is_absent(directory):
         return False
@@ -48,6 +48,7 @@ def is_deleted(directory: str, mount: str, mounts: set[str]) -> bool:
         return False
     if mount:
         return mount_point(str(parent), mounts) == mount
-    with suppress(OSError):  # An unused mount point is either empty or removed.
-        return any(parent.iterdir()) and not _REMOVABLE_DISKS.fullmatch(str(parent))
+    with suppress(OSError):  # An unused mount point is removed, or else it is empty and has not changed.
+        is_ordinary = any(parent.iterdir()) or parent.stat().st_mtime > used_at
+        return is_ordinary and not _REMOVABLE_DISKS.fullmatch(str(parent))
     return False

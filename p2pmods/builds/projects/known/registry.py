@@ -304,6 +304,7 @@ class Projects:
         return bool(same)
 
     def _find_absent(self, directories: set[str]) -> set[str]:
+        """Return the directories that are not found, even if only because their disk is unmounted."""
         from p2pmods.builds.projects.project_read_threads import read_all  # See `_locate_all`.
 
         results = read_all(directories, is_absent, self._limits.directory_timeout)

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError
-from p2pmods.builds.projects.known.deletion import is_deleted, listed_mounts, mount_point
+from p2pmods.builds.projects.known.deletion import is_absent, is_deleted, listed_mounts, mount_point
 from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
 from p2pmods.go.gocmd.project import read_bounded
 from p2pmods.go.gomod.h1 import MAX_GO_SUM
@@ -50,12 +50,19 @@ class CheckoutWatch:
             elif not mount and os.path.lexists(Path(path, "go.mod")):
                 results[name] = False, mount_point(path, mounts())
             else:
-                results[name] = is_deleted(path, mount, mounts()), mount
+                used_at = (known.get(name) or checkouts[name]).at
+                results[name] = is_deleted(path, mount, mounts(), used_at), mount
 
         self._visitor.visit_all(checkouts, visit)
         found = results.copy()
         self.deleted = frozenset(checkouts[name] for name in found.keys() - known.keys() if found[name][0])
         projects.mark_deleted([(known[name], *found[name]) for name in found.keys() & known.keys()])
+
+    def find_absent(self, directories: set[str]) -> set[str]:
+        """Return the directories that are not found now. Blocks, but not indefinitely."""
+        results: dict[str, bool] = {}
+        self._visitor.visit_all(directories, lambda name: results.update({name: is_absent(name)}))
+        return {name for name in directories if results.get(name)}
 
     def has_moved_on(self, forgotten: Whereabouts) -> bool:
         is_deleted = forgotten in self.deleted and self._projects.is_resting(forgotten)

@@ -23,6 +23,7 @@ from p2pmods.base.system.state_files import DamagedFile
 from p2pmods.builds.projects.known.known_project import Whereabouts, distinct
 from p2pmods.builds.projects.retention.checkouts import CheckoutWatch
 from p2pmods.builds.projects.retention.last_needs import MERGED, PUBLISHED, Entry, LastNeeds, Owner, Sighting, State
+from p2pmods.builds.projects.retention.protections import find_protections
 from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.state_file import StateFile
 from p2pmods.protocol.replication.needs import MAX_NAME, Need
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
     from p2pmods.base.concurrency.foreground import Foreground
+    from p2pmods.base.reports.projects import ProtectionReport
     from p2pmods.builds.projects.known.registry import Projects
     from p2pmods.builds.projects.retention.inventory import Inventory, KeptFile
     from p2pmods.store.store import Store
@@ -142,6 +144,14 @@ class LastCopies:
     def needed(self) -> frozenset[Need]:
         """Return the published files, and those that a project needed when it was last seen."""
         return self.record().needs
+
+    def protections(self, zips: Collection[str]) -> list[ProtectionReport]:
+        """Return everything that protects some of the zips with these names."""
+        if not zips:
+            return []
+        self.check_directories()
+        record = self.record()
+        return find_protections(record, self._look(record), self._projects, self._watch, zips)
 
     def claimed_vanished(self) -> frozenset[str]:
         """Return the names of the public zips that teammates pass on, which says that they have vanished."""

@@ -329,6 +329,7 @@ def _inherit(entries: dict[Owner, Entry], sighting: Sighting, find_kept: FindKep
     """Add the files of absent members. A member that has returned takes back those that its projects list."""
     for owner, needs in sighting.passed_on.items():
         if sighting.is_present(owner):
+            _complete_published(entries, owner._replace(project=PUBLISHED), needs, find_kept)
             continue
         old = entries.get(owner)
         if old is not None and old.state is State.DELISTED:  # The member has gone for a second time.
@@ -340,6 +341,18 @@ def _inherit(entries: dict[Owner, Entry], sighting: Sighting, find_kept: FindKep
             projects = (needs for other, needs in sighting.needs.items() if other[:2] == owner[:2])
             listed = {need.name for needs in projects for need in needs}
             entries[owner] = entry._replace(needs=tuple(need for need in entry.needs if need.name not in listed))
+
+
+def _complete_published(
+    entries: dict[Owner, Entry], owner: Owner, needs: Iterable[Need], find_kept: FindKept
+) -> None:
+    """Add the passed-on files of a member's published versions. An older node stops listing a zip that it loses."""
+    if (entry := entries.get(owner)) is None:
+        return
+    names = {need.name for need in entry.needs}
+    versions = {name.rpartition(".")[0] for name in names}
+    lost = [need for need in needs if need.name not in names and need.name.rpartition(".")[0] in versions]
+    _add(entries, owner, (need._replace(size=0) for need in find_kept(lost)), entry.state)
 
 
 def _merge_oldest(entries: dict[Owner, Entry]) -> None:

@@ -166,9 +166,11 @@ class UsedFiles:
     def _still_valid(self, days: Mapping[tuple[Caller, Need], int], at: float) -> dict[tuple[Caller, Need], int]:
         oldest = _day(at - self._limits.project_ttl)
         exclusions = self._projects.locate_exclusions()
+        removed = {(item.real_path, item.location.repository) for item in self._projects.moved_on() if not item.at}
         callers = {}
         for caller in {caller for caller, _ in days}:
-            if not exclusions.removes(caller.location):
+            places = ((place, caller.location.repository) for place in caller.location.within)
+            if removed.isdisjoint(places) and not exclusions.removes(caller.location):
                 is_hidden = exclusions.may_cover(caller.location)
                 callers[caller] = _interned(replace(caller, is_shared=False)) if is_hidden else caller
         oldest_first = sorted(days.items(), key=lambda item: item[1])  # Two uses may become one.

@@ -12,6 +12,7 @@ import click
 from p2pmods.base.errors import P2pmodsError, UserError, printable
 from p2pmods.base.suggested_commands import setup_hint, suggest
 from p2pmods.base.util.repositories import group
+from p2pmods.builds.projects.git.location import real_path
 from p2pmods.builds.projects.requirements.required_files import no_project_error
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.node_or_disk import NodeTooOld, connect_to_node
@@ -72,8 +73,8 @@ def _uses_node(data: Path) -> bool:
 @click.option("--local", "is_local", is_flag=True, help="Do not tell teammates which modules the repository needs.")
 @data_option
 def add(directory: Path, data: Path | None, *, is_local: bool) -> None:
-    """DIR defaults to the current directory. The project stays on the list until you remove it. `--local` covers
-    its whole repository, including nested modules and worktrees.
+    """DIR defaults to the current directory. The project is kept until you remove it, even if you delete all its
+    clones. `--local` covers its whole repository, including nested modules and worktrees.
 
     Examples:
       p2pmods projects add
@@ -103,28 +104,34 @@ def add(directory: Path, data: Path | None, *, is_local: bool) -> None:
 def remove(directory: Path, data: Path | None) -> None:
     """Removes the project in DIR (default: the current directory) and the rest of its repository, including nested
     modules and worktrees. Building them does not add them again. Their modules stay cached until they are evicted.
+    If DIR is a deleted worktree, its repository stays.
 
     Examples:
       p2pmods projects remove ~/src/old
     """
     root = Path(os.path.abspath(directory))  # noqa: PTH100  # It must not follow symbolic links.
     with connect_to_node(data_directory(data)) as node:
-        before = _places(node.get("projects"))
-        if str(root) in before:
+        report = node.get("projects")
+        before = _places(report)
+        if str(root) in before or any(item["directory"] == str(root) for item in report.get("protected", [])):
             roots = [root]
         elif members := group(before.values()).get(str(root)):  # A repository need not have a go.mod at its top.
             roots = [Path(members[0]["directory"])]
         else:
             roots = [_find(build).directory for build in _builds(root)] if root.is_dir() else [root]
         responses = [node.post("projects", {"action": "remove", "project": str(item)}) for item in roots]
-        after = _places(node.get("projects"))
+        report = node.get("projects")
+    after = _places(report)
     root = roots[-1]
-    for other in sorted(group(place for name, place in before.items() if name not in after).keys() - {str(root)}):
+    repositories = group(place for name, place in before.items() if name not in after)
+    is_alone = not root.is_dir() and real_path(root) not in report.get("removed", [real_path(root)])
+    for other in () if is_alone else sorted(repositories.keys() - {str(root)}):
         echo(f"Removed {printable(other, 1000)}.")
     shown = printable(str(root), 1000)
     if not responses[-1]["removed"] and not root.is_dir():
         raise UserError(f"no project is known in {shown}", hint=f"list the projects with `{suggest('projects')}`")
-    echo(f"Removed {shown}. It stays removed until you run `{suggest('projects add')}` there.")
+    duration = "" if is_alone else f" It stays removed until you run `{suggest('projects add')}` there."
+    echo(f"Removed {shown}.{duration}")
 
 
 def _places(report: ProjectsReport) -> dict[str, ProjectPlace]:

@@ -20,12 +20,13 @@ from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.modules.targets import parse_module_version
 from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.report.mesh import echo_with_names, source_text
-from p2pmods.cli.report.vanished import copies_text, project_names, reason_texts, vanished_advice
+from p2pmods.cli.report.vanished import MAX_PROJECTS, copies_text, project_names, reason_texts, vanished_advice
 from p2pmods.cli.terminal.output import (
     FailureLine,
     date,
     echo,
     echo_json,
+    first_few,
     hint_lines,
     labeled,
     size,
@@ -146,7 +147,7 @@ def format_why(report: WhyReport) -> list[str]:
     if vanished is not None:
         rows = [("Kept as", copies_text(vanished)), *labeled("Reason", reason_texts(vanished))]
         lines += _block("Vanished: the upstream no longer serves this version", rows)
-        advice += vanished_advice([vanished])
+        advice += vanished_advice([vanished]) if vanished.get("protected", True) else []
     if cooldown := report.get("cooldown"):
         rows = [
             ("Age", _age_text(cooldown)),
@@ -176,6 +177,7 @@ def format_why(report: WhyReport) -> list[str]:
     team = report.get("team")
     users = [
         *labeled("Your projects", project_names(vanished or report)),
+        *labeled("Protected for", _protection_texts(report)),
         *labeled("Needed by", list(map(printable, team["need"] if team else []))),
         *labeled("Copies on", list(map(printable, team["have"] if team else []))),
     ]
@@ -190,6 +192,18 @@ def format_why(report: WhyReport) -> list[str]:
         lines += ["", "Alarms", *(FailureLine(f"  {printable(alarm['text'], 500)}") for alarm in report["alarms"])]
         advice.append(f"run `{suggest('alarms')}` to see what to do")
     return [*lines, "", *hint_lines(*advice)] if advice else lines
+
+
+def _protection_texts(report: WhyReport) -> list[str]:
+    if "protected" not in report:
+        return []
+    own = [item["directory"] for item in report["protected"] if item["reason"] == "project"]
+    texts = [item["text"] for item in report["protected"] if item["reason"] != "project"]
+    if own:
+        texts.insert(0, f"your project{'s' * (len(own) > 1)} {first_few(own, MAX_PROJECTS)}")
+    if not texts and (report["files"] or report.get("pinned")):
+        return ["nothing, so it may be evicted when space is needed"]
+    return [printable(text, 1000) for text in texts]
 
 
 def _block(title: str, rows: Sequence[tuple[str, str]]) -> list[str]:

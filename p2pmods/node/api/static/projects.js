@@ -77,7 +77,8 @@ export function keptText({ copies, here }) {
   return copies === 1 ? `${total}, only on this machine` : total;
 }
 
-const usersText = (version) => firstFew(version.used_by) || "a teammate's or former project";
+const usersText = (version) =>
+  firstFew(version.used_by) || firstFew((version.protected ?? []).map(({ text }) => text));
 
 export function drawVanished(report, hint) {
   $("vanished").parentElement.hidden = !report?.count;
@@ -86,7 +87,8 @@ export function drawVanished(report, hint) {
   const shown = total > versions.length ? ` These ${versions.length} have the fewest copies.` : "";
   drawAnswer("vanished-summary", false, `The upstream no longer serves ${count(total, "version")}.${shown}`);
   const advice = `Upgrade or replace these dependencies. Until then, back up each project with \`${hint("export DIR")}\`.`;
-  fill("vanished-advice", advice, withCode);
+  const ending = `If one is no longer needed, run \`${hint("projects remove DIR")}\` or \`${hint("rm MODULE@VERSION")}\`.`;
+  fill("vanished-advice", `${advice} ${ending}`, withCode);
   const row = (item) => [el("code", `${item.module}@${item.version}`), usersText(item), keptText(item), item.reason];
   fill("vanished", versions, () => table(["Version", "Needed by", "Copies", "The proxy says"], versions.map(row)));
 }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import time
 from functools import partial
 from unittest.mock import Mock
@@ -12,6 +13,7 @@ import pytest
 import trio
 
 from p2pmods.base.errors import StoreError
+from p2pmods.base.suggested_commands import command_line
 from p2pmods.builds.projects.reports import ProjectReports
 from p2pmods.config.state.joined_swarms import format_invite
 from p2pmods.node.limits import NodeLimits
@@ -95,6 +97,24 @@ async def test_commands_name_vanished_versions_and_resting_projects_without_a_no
     monkeypatch.setattr(ProjectReports, "vanished", Mock(side_effect=StoreError("the disk has failed")))
     unknown = await sandbox.p2pmods("check", "--json", project)
     assert (unknown.status, json.loads(unknown.out)["vanished"]) == (0, None)
+
+
+@pytest.mark.slow
+@pytest.mark.go
+@pytest.mark.parametrize("is_project_removed", [True, False])
+async def test_each_command_that_a_vanished_warning_names_ends_it(home, is_project_removed):
+    sandbox = Sandbox(home)
+    project = sandbox.project(GREET, COLOR)
+    async with sandbox.upstream.running():
+        assert (await sandbox.p2pmods("get", ".", cwd=project)).status == 0
+    (sandbox.data / "vanished.json").write_text(json.dumps({"zips": [f"{GREET}.zip"]}))
+    shutil.rmtree(project)
+    for command in (["projects"], ["why", str(GREET)]):
+        assert f"{project}, whose directory is missing" in (await sandbox.p2pmods(*command)).out
+    cure = ["projects", "remove", str(project)] if is_project_removed else ["rm", str(GREET)]
+    assert command_line(*cure) in (await sandbox.p2pmods("status")).out
+    assert (await sandbox.p2pmods(*cure)).status == 0
+    assert "vanished from" not in (await sandbox.p2pmods("status")).out
 
 
 async def readiness(sandbox, project, **env):
