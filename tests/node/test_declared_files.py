@@ -196,8 +196,12 @@ async def test_every_file_goes_through_a_full_disk_a_restart_damage_and_deletion
         await join(peer, node, swarm=AGREED)
         for declared, hide in HIDE.items():
             hide(node.node.commands.privacy, secret_of(declared))
-        with pytest.raises(UserError, match="cannot write"):  # From now on, only last-needs.json protects WIDGET.
-            node.node.commands.projects.projects.remove(str(old))
+        projects = node.node.commands.projects.projects
+        with projects.file.lock:  # The list overflows. From now on, only last-needs.json protects WIDGET.
+            projects._forget({str(old)})
+        (unwanted := world.directory / "unwanted").mkdir()
+        with pytest.raises(UserError, match="cannot write"):
+            projects.remove(str(unwanted))
         node.node.store.vanished.add([f"{GADGET}.zip"])
         node.node.store.vanished.save()
         await node.file(GADGET, "zip")
