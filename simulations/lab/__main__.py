@@ -224,7 +224,7 @@ def _day(options: argparse.Namespace, base: Path) -> int:
 
 
 def _year(options: argparse.Namespace, base: Path) -> int:
-    plan = year_runner.make_plan(base / "programs", _go(), options.checkout, options.older)
+    plan = year_runner.make_plan(base / "programs", _go(), options.checkout, options.older, options.oldest)
     years = []
     for year in year_runner.run_years(plan, base, range(options.seed, options.seed + options.years), options.jobs):
         print(year.describe(), flush=True)
@@ -433,6 +433,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     add("--commands", type=int, default=3000, metavar="N", help="run N commands in `soak` (default: %(default)s)")
     add("--minutes", type=float, default=60, metavar="N", help="spread `soak` over N minutes (default: %(default)s)")
+    add("--oldest", type=Path, metavar="DIR", help="like --older in `year`, for a version that keeps no last copies")
     nodes = parser.add_mutually_exclusive_group()
     nodes.add_argument(
         "--older", type=Path, metavar="DIR", help="run the p2pmods checkout in DIR on some of the machines"

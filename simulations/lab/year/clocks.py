@@ -48,6 +48,7 @@ class Clocks:
         self._namespaces = {Path("/run/netns", laptop.host.namespace).stat().st_ino for laptop in laptops}
         self._upstream_pid = upstream_pid
         self._is_on_laptop: dict[str, bool] = {}
+        self._working_pid = upstream_pid
 
     def shift_date(self, laptop: Workstation, days: int) -> None:
         self._offsets[laptop][DATE] += days * DAY
@@ -80,9 +81,13 @@ class Clocks:
 
     def _stays_idle(self) -> bool:
         """Look twice, because the work may move to a process that has been looked at."""
+        # On a busy host, one process works for many polls, and looking at all of them would slow it down further.
+        if Path(f"/proc/{self._working_pid}").exists() and _is_working(self._working_pid):
+            return False
         for _ in range(2):
             time.sleep(_IDLE_POLL_INTERVAL)
-            if any(map(_is_working, [self._upstream_pid, *self._laptop_pids()])):
+            if pid := next(filter(_is_working, [self._upstream_pid, *self._laptop_pids()]), None):
+                self._working_pid = pid
                 return False
         return True
 

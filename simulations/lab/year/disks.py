@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import zlib
 from base64 import b64encode
+from collections import Counter
 from contextlib import contextmanager, suppress
 from functools import lru_cache
 from io import BytesIO
@@ -23,7 +24,7 @@ _NO_COPIES: Final = frozenset(
     {"tmp", "quarantine", "evidence", "clones", "home"}
 )  # A node serves nothing from these.
 AMPLE_LIMIT: Final = "60%"  # The disk_limit with which a small disk has room for everything.
-_SMALL_DISK_SIZE: Final = 30_000_000
+SMALL_DISK_SIZE: Final = 30_000_000
 _FILLER: Final = "filler"
 
 
@@ -44,6 +45,15 @@ def find_copies(data: Path) -> dict[Path, str]:
                 if not file.is_symlink():
                     found[file] = _hash_content(file.suffix, file.read_bytes())
     return found
+
+
+def measure_copies(data: Path) -> Counter[str]:
+    """Return the bytes that the copies with each hash take."""
+    sizes = Counter[str]()
+    for file, h1 in find_copies(data).items():
+        with suppress(FileNotFoundError):
+            sizes[h1] += file.stat().st_size
+    return sizes
 
 
 @lru_cache(1000)
@@ -72,7 +82,7 @@ def small_disk(data: Path) -> Iterator[None]:
     """Give a new data directory a small file system of its own. Its files stay afterward, for `--keep`."""
     data.mkdir(parents=True)
     saved = data.with_name("saved")
-    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={_SMALL_DISK_SIZE},mode=700", "lab", data], check=True)
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={SMALL_DISK_SIZE},mode=700", "lab", data], check=True)
     try:
         (data / "config.toml").write_text(f'disk_limit = "{AMPLE_LIMIT}"\n')
         yield

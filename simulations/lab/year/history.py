@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
 
 FOUNDERS: Final = ("ada", "bob", "cy")
 SUCCESSORS: Final = ("dan", "eve", "fay")
 NEWCOMER: Final = "newcomer"
-OLDER: Final = ("ada", "cy")  # The laptops that begin with the older version in a mixed team.
+OLDER: Final = ("ada", "cy")  # The laptops that begin with an older version in a mixed team.
 YEAR: Final = 365
 
 
@@ -19,11 +19,18 @@ class Kind(StrEnum):
 
     START_PROJECT = "starts a project"
     UPGRADE_PROJECT = "upgrades a project"
+    ADD_WORKTREE = "tries new dependencies in a worktree"
+    CLONE = "tries new dependencies in a clone"
+    DELETE_CHECKOUT = "deletes a checkout"
+    ADD_PROJECT = "runs `p2pmods projects add`"
+    REMOVE_PROJECT = "runs `p2pmods projects remove`"
+    REPLACE_VANISHED = "replaces the vanished dependencies"
     PUBLISH = "publishes"
     LEAVE = "goes away"
     RETURN = "returns"
     JOIN = "joins"
     RETIRE = "is gone for good"
+    QUIT = "runs `p2pmods team leave`"
     REMOVE = "is removed from the team"
     DELETE_TAG = "a tag is deleted"
     DELETE_REPOSITORY = "a repository is deleted"
@@ -41,12 +48,16 @@ class Kind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Event:
+    """One event. If it is part of an experiment, `project` names that experiment's checkout."""
+
     day: int
     kind: Kind
     laptops: tuple[str, ...] = ()
+    project: str = ""
 
     def __str__(self) -> str:
-        return f"day {self.day}: {', '.join(self.laptops) or 'upstream'}: {self.kind}"
+        place = f" in {self.project}" if self.project else ""
+        return f"day {self.day}: {', '.join(self.laptops) or 'upstream'}{place}: {self.kind}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +68,24 @@ class _Card:
     is_for_all: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class _Experiment:
+    """The life of an additional checkout: the events of its first day, and those that follow some `days` later."""
+
+    start: tuple[Kind, ...]
+    end: tuple[Kind, ...]
+    days: range = range(45)
+
+
+_EXPERIMENTS: Final = (
+    _Experiment((Kind.ADD_WORKTREE,), (Kind.DELETE_CHECKOUT,)),
+    _Experiment((Kind.ADD_WORKTREE,), (Kind.DELETE_CHECKOUT, Kind.REMOVE_PROJECT), range(10)),
+    _Experiment((Kind.CLONE, Kind.DROP_PUBLIC), (Kind.DELETE_CHECKOUT,)),
+    _Experiment((Kind.CLONE,), (Kind.REMOVE_PROJECT,)),
+    _Experiment((Kind.CLONE, Kind.ADD_PROJECT), (Kind.DELETE_CHECKOUT,)),
+    _Experiment((Kind.CLONE, Kind.DROP_PUBLIC), (Kind.REPLACE_VANISHED,), range(21, 45)),
+)
+_LAST_EXPERIMENT_DAY: Final = 150  # Full disks and new members should still follow.
 _WORK: Final = (Kind.START_PROJECT, Kind.UPGRADE_PROJECT, Kind.PUBLISH)
 _AT_ORIGINS: Final = (Kind.DELETE_TAG, Kind.DELETE_REPOSITORY, Kind.DROP_PUBLIC)
 SHORTAGES: Final = (Kind.LIMIT_DISK, Kind.FILL_DISK)
@@ -85,7 +114,9 @@ class _Generator:
         self._members: list[str] = list(FOUNDERS)
         self._successors = iter(SUCCESSORS)
         self._older = set(OLDER if is_mixed else ())
-        self._removed = rng.choice(FOUNDERS)
+        self._removed, self._quitter = rng.sample(FOUNDERS, 2)
+        self._unstarted = {experiment: rng.randrange(_LAST_EXPERIMENT_DAY) for experiment in _EXPERIMENTS}
+        self._unfinished: list[Event] = []  # Each has its earliest day.
 
     def generate(self) -> list[Event]:
         for name in FOUNDERS:
@@ -100,7 +131,7 @@ class _Generator:
                 self._advance(self._day + 1)
             deck.remove(card)
             self._play(card)
-        while self._endings:
+        while self._endings or self._unstarted or self._unfinished:
             self._advance(self._day + 1)
         return self._events
 
@@ -110,6 +141,27 @@ class _Generator:
             if ending.day <= self._day:
                 self._endings.remove(ending)
                 self._events.append(ending)
+        self._start_experiments()
+        self._finish_experiments()
+
+    def _start_experiments(self) -> None:
+        for experiment, day in list(self._unstarted.items()):
+            candidates = self._candidates(experiment.end[-1])
+            if day > self._day or not candidates:
+                continue
+            del self._unstarted[experiment]
+            laptops = (self._rng.choice(candidates),)
+            project = f"try{_EXPERIMENTS.index(experiment)}"
+            for kind in experiment.start:
+                self._events.append(Event(self._day, kind, () if kind in _AT_ORIGINS else laptops, project))
+            last_day = self._day + self._rng.choice(experiment.days)
+            self._unfinished += [Event(last_day, kind, laptops, project) for kind in experiment.end]
+
+    def _finish_experiments(self) -> None:
+        for event in list(self._unfinished):
+            if event.day <= self._day and event.laptops[0] in self._candidates(event.kind):
+                self._unfinished.remove(event)
+                self._events.append(replace(event, day=self._day))
 
     def _is_possible(self, card: _Card) -> bool:
         return len(self._candidates(card.kind)) >= (2 if card.is_for_all else 1)
@@ -119,12 +171,15 @@ class _Generator:
         awaited = {name: ending.kind for ending in self._endings for name in ending.laptops}
         online = [name for name in self._members if awaited.get(name) is not Kind.RETURN]
         with_room = [name for name in online if name not in awaited]
-        if kind in (*_WORK, *SHORTAGES, Kind.LEAVE):
+        if kind in (*_WORK, *SHORTAGES, Kind.LEAVE, Kind.DELETE_CHECKOUT, Kind.REPLACE_VANISHED):
             return with_room
+        if kind is Kind.REMOVE_PROJECT:  # An older version removes a deleted worktree's repository too.
+            return [name for name in with_room if name not in self._older]
         if kind is Kind.UPGRADE_NODE:
             return [name for name in with_room if name in self._older]
         if kind is Kind.RETIRE:
-            return [name for name in with_room if name in FOUNDERS and name not in self._older]
+            staying = self._older.union(*(event.laptops for event in self._unfinished))
+            return [name for name in with_room if name in FOUNDERS and name not in staying]
         return online
 
     def _play(self, card: _Card) -> None:
@@ -150,7 +205,9 @@ class _Generator:
         """Replace a laptop. It may be gone before the new one arrives, if another member can invite that."""
         new = next(self._successors)
         self._members.remove(old)
-        steps = [(Kind.RETIRE, old), (Kind.REMOVE, old)] if old == self._removed else [(Kind.RETIRE, old)]
+        steps = [(Kind.QUIT if old == self._quitter else Kind.RETIRE, old)]
+        if old == self._removed:
+            steps.append((Kind.REMOVE, old))
         position = self._rng.randint(0, len(steps)) if self._candidates(Kind.PUBLISH) else 0
         steps.insert(position, (Kind.JOIN, new))
         for kind, name in steps:

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 _MODULE_SIZE: Final = 100_000  # Bytes that cannot be compressed.
 _LARGE_SIZE: Final = 1_000_000
 _LARGE: Final = "example.org/large"
-_PUBLIC_MODULES: Final = 20
+_PUBLIC_MODULES: Final = 25
 _PUBLIC_RELEASES: Final = 6
 
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 import random
 import shlex
+import shutil
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -27,11 +29,12 @@ if TYPE_CHECKING:
     from simulations.lab.workstation import Workstation
     from simulations.lab.year.clocks import Clocks
     from simulations.lab.year.history import Event
-    from simulations.lab.year.oracle import Oracle, Version
+    from simulations.lab.year.oracle import Checkout, Oracle, Version
 
 _SETUP_FLAGS: Final = ("--private-via", "git", "--yes")
 _BUILD: Final = "go build ./..."
-_DISK_LIMITS: Final = ("1%", "2%", "5%")  # Of a small disk: 3, 6 and 15 zips. A large module counts as 10.
+_DISK_LIMITS: Final = (1, 2, 5)  # Percent of a small disk: 3, 6 and 15 zips. A large module counts as 10.
+_APP: Final = "app"  # The names of the lasting projects start with it.
 _JUMP_DAYS: Final = (45, 400, 4000)
 _FAILURE_DETECTION_TIME: Final = 150  # Seconds in which the others notice that a laptop has gone without a word.
 _DAMAGED_FILES: Final = 3
@@ -49,17 +52,21 @@ class Step:
 
 
 class Team:
-    """The laptops and their users. What they do is recorded in `step`. `checkout` is the p2pmods under test.
+    """The laptops and their users. What they do is recorded in `step`. `checkout` is the p2pmods under test, and
+    `oldest` the one that is only a 30-day cache.
 
     A `go` command that fails is a fault of its step. A failed p2pmods command raises BenchFailed.
     """
 
-    def __init__(self, site: Site, oracle: Oracle, clocks: Clocks, checkout: Path, seed: int) -> None:
+    def __init__(
+        self, site: Site, oracle: Oracle, clocks: Clocks, checkout: Path, oldest: Path | None, seed: int
+    ) -> None:
         self.step = Step("")
         self._site = site
         self._oracle = oracle
         self._clocks = clocks
         self._checkout = checkout
+        self._oldest = oldest
         self._seed = seed
         self._rng = random.Random(seed)
         self._origins = Origins(site, oracle)
@@ -67,6 +74,8 @@ class Team:
         self._administrators: set[str] = set()
         self._removed: set[str] = set()
         self._publishers: dict[Version, str] = {}
+        self._repositories: dict[str, Path] = {}  # of each worktree
+        self._tried: dict[str, Version] = {}  # the public version that each experiment has added
 
     def found(self, names: Sequence[str]) -> None:
         first, *others = (self._site.machines[name] for name in names)
@@ -81,11 +90,18 @@ class Team:
         actions: dict[Kind, Callable[[Workstation], None]] = {
             Kind.START_PROJECT: self._start_project,
             Kind.UPGRADE_PROJECT: self._upgrade_project,
+            Kind.ADD_WORKTREE: partial(self._add_worktree, event.project),
+            Kind.CLONE: partial(self._clone, event.project),
+            Kind.DELETE_CHECKOUT: partial(self._delete_checkout, event.project),
+            Kind.ADD_PROJECT: partial(self._add_project, event.project),
+            Kind.REMOVE_PROJECT: partial(self._remove_project, event.project),
+            Kind.REPLACE_VANISHED: partial(self._replace_vanished, event.project),
             Kind.PUBLISH: self._publish,
             Kind.LEAVE: self._leave,
             Kind.RETURN: self._return,
             Kind.JOIN: self._join,
             Kind.RETIRE: self._retire,
+            Kind.QUIT: self._quit,
             Kind.REMOVE: self._remove,
             Kind.CLEAN_GO: self._clean_go,
             Kind.CLEAN_NODE: self._clean_node,
@@ -100,13 +116,29 @@ class Team:
         # What the nodes did in one step must not change the random choices of all later ones.
         self._rng.seed(f"{self._seed} {event}")
         if not event.laptops:
-            self._delete_at_origin(event.kind)
+            self._delete_at_origin(event.kind, event.project)
         for name in event.laptops:
             if event.kind is not Kind.DAMAGE:  # All laptops get the same limit or date.
                 self._rng.seed(f"{self._seed} {event}")
             actions[event.kind](self._site.machines[name])
 
-    def hashes(self, name: str) -> set[str]:
+    def observe(self) -> None:
+        """Show every member's disk to the oracle."""
+        hashes = {name: self._hashes(name) for name in self._oracle.members}
+        self.step.faults += self._oracle.observe(hashes, self.step.cleaned)
+
+    def leftovers(self) -> set[str]:
+        """Return a fault for each zip or warning that an online member should have let go of."""
+        faults = set()
+        for name, member in self._oracle.members.items():
+            if member.is_online and not member.is_older:
+                laptop = self._site.machines[name]
+                vanished = laptop.status()["projects"]["vanished"]["versions"]
+                faults |= self._oracle.stale_warnings(name, [f"{it['module']}@{it['version']}" for it in vanished])
+                faults |= self._oracle.excess(name, disks.measure_copies(laptop.data))
+        return faults
+
+    def _hashes(self, name: str) -> set[str]:
         return set(disks.find_copies(self._site.machines[name].data).values())
 
     def delete_other_sources(self) -> None:
@@ -126,7 +158,7 @@ class Team:
         projects = {f"{project}-of-{name}": needs for (project, name), needs in oracle.needs.items()}
         projects["published"] = list(self._publishers)
         for project, needs in projects.items():
-            directory = laptop.directory / "src" / project
+            directory = _directory(laptop, project)
             write_sources(directory, [version for version in needs if not oracle.is_excused(version)])
             self._run(laptop, under_run(_BUILD), directory)
 
@@ -136,11 +168,14 @@ class Team:
         needs = [self._origins.new_public(), self._origins.new_public(), self._origins.new_private()]
         if in_use := sorted(self._oracle.protected()):
             needs.append(self._rng.choice(in_use))
-        self._build(laptop, f"app{len(self._oracle.needs)}", needs)
+        self._build(laptop, f"{_APP}{len(self._apps())}", needs)
+
+    def _apps(self) -> list[Checkout]:
+        return sorted(checkout for checkout in self._oracle.needs if checkout[0].startswith(_APP))
 
     def _upgrade_project(self, laptop: Workstation) -> None:
         """Upgrade a public and a private dependency, in one of the laptop's projects or in a clone of another's."""
-        clones = sorted(self._oracle.needs)
+        clones = self._apps()
         own = [clone for clone in clones if clone[1] == laptop.name]
         project, owner = self._rng.choice(self._rng.choice([own or clones, clones]))
         needs = list(self._oracle.needs[project, owner])
@@ -149,16 +184,57 @@ class Team:
             needs[needs.index(old)] = self._origins.successor(old)
         self._build(laptop, project, needs)
 
+    def _add_worktree(self, project: str, laptop: Workstation) -> None:
+        own = [checkout for checkout in self._apps() if checkout[1] == laptop.name]
+        app, owner = self._rng.choice(own or self._apps())
+        if not own:
+            self._build(laptop, app, self._oracle.needs[app, owner])
+        laptop.shell(f"git worktree add -q ../{project}", _directory(laptop, app))
+        self._repositories[project] = _directory(laptop, app)
+        self._experiment(laptop, project, (app, laptop.name))
+
+    def _clone(self, project: str, laptop: Workstation) -> None:
+        self._experiment(laptop, project, self._rng.choice(self._apps()))
+
+    def _experiment(self, laptop: Workstation, project: str, original: Checkout) -> None:
+        """Build with two new dependencies beside those of the `original`, which must outlast this checkout."""
+        self._tried[project] = self._origins.new_public()
+        self._build(
+            laptop, project, [*self._oracle.needs[original], self._tried[project], self._origins.new_private()]
+        )
+
+    def _delete_checkout(self, project: str, laptop: Workstation) -> None:
+        if project in self._repositories:
+            laptop.shell(f"git worktree remove ../{project} && git branch -D {project}", self._repositories[project])
+        else:
+            shutil.rmtree(_directory(laptop, project))
+        self._oracle.deleted.add((project, laptop.name))
+
+    def _add_project(self, project: str, laptop: Workstation) -> None:
+        laptop.p2pmods("projects", "add", str(_directory(laptop, project)))
+        self._oracle.added.add((project, laptop.name))
+
+    def _remove_project(self, project: str, laptop: Workstation) -> None:
+        has_ended = (project, laptop.name) in self._oracle.ended  # The node may then not know the directory.
+        laptop.p2pmods("projects", "remove", str(_directory(laptop, project)), check=not has_ended)
+        self._oracle.end((project, laptop.name), self._oracle.day)
+
+    def _replace_vanished(self, project: str, laptop: Workstation) -> None:
+        vanished = {version for version in self._oracle.gone if version.origin is Origin.PUBLIC}
+        rest = [version for version in self._oracle.needs[project, laptop.name] if version not in vanished]
+        self._build(laptop, project, [*rest, self._origins.new_public()])
+
     def _build(self, laptop: Workstation, project: str, wishes: Sequence[Version]) -> None:
         """Commit and build a project. Its author does without the versions that no online machine has."""
         needs = list(filter(self._oracle.is_available, wishes))
-        directory = laptop.directory / "src" / project
+        directory = _directory(laptop, project)
         self.step.details += [project, *map(str, needs)]
         write_sources(directory, needs)
         laptop.shell("git init -q && git add -A && git commit -q -m change", directory)
         needs_team = any(it.origin is not Origin.PUBLIC and not self._oracle.is_served(it) for it in needs)
         self._run(laptop, under_run(_BUILD) if needs_team else _BUILD, directory)
-        self._oracle.needs[project, laptop.name] = self.step.built[laptop.name] = needs
+        self._oracle.use((project, laptop.name), needs)
+        self.step.built[laptop.name] = needs
 
     def _publish(self, laptop: Workstation) -> None:
         version, directory = self._origins.new_unpushed(laptop.directory / "src")
@@ -175,10 +251,10 @@ class Team:
                 f"{laptop.name} cannot run `{command}` in {directory.name}:\n{done.stdout.strip()}"
             )
 
-    def _delete_at_origin(self, kind: Kind) -> None:
+    def _delete_at_origin(self, kind: Kind, project: str) -> None:
         origin = Origin.PUBLIC if kind is Kind.DROP_PUBLIC else Origin.PRIVATE
         served = filter(self._oracle.is_served, sorted(self._oracle.wanted()))
-        version = self._rng.choice([version for version in served if version.origin is origin])
+        version = self._tried[project] if project else self._rng.choice([it for it in served if it.origin is origin])
         self.step.details.append(str(version))
         if kind is Kind.DELETE_REPOSITORY:
             self._origins.delete_repository(version.path)
@@ -194,7 +270,9 @@ class Team:
 
     def _add_member(self, laptop: Workstation) -> None:
         _check_process(laptop)
-        self._oracle.members[laptop.name] = Member(is_older=laptop.checkout != self._checkout)
+        self._oracle.members[laptop.name] = Member(
+            is_older=laptop.checkout != self._checkout, is_oldest=laptop.checkout == self._oldest
+        )
 
     def _leave(self, laptop: Workstation) -> None:
         laptop.p2pmods("stop")
@@ -210,6 +288,14 @@ class Team:
         laptop.p2pmods("stop")
         del self._oracle.members[laptop.name]
         self._clocks.run(_FAILURE_DETECTION_TIME, SHORT_TICK)
+
+    def _quit(self, laptop: Workstation) -> None:
+        """Leave the team. That may delete copies, but no last one."""
+        laptop.p2pmods("team", "leave", "--yes")
+        laptop.p2pmods("stop")
+        self.step.cleaned.append(laptop.name)
+        self.observe()
+        del self._oracle.members[laptop.name]
 
     def _remove(self, laptop: Workstation) -> None:
         administrator = self._administrator()
@@ -233,14 +319,14 @@ class Team:
     def _upgrade_node(self, laptop: Workstation) -> None:
         member = self._oracle.members[laptop.name]
         self._leave(laptop)
-        before = self.hashes(laptop.name)
+        before = self._hashes(laptop.name)
         laptop.checkout = self._checkout
-        member.is_older = False
+        member.is_older = member.is_oldest = member.ignores_news = False
         member.damaged = dict.fromkeys(member.damaged, self._oracle.day)
         self._return(laptop)
         self._clocks.run(120)  # Until after the first eviction and scrub.
         self.step.details.append(f"with {len(before)} files")
-        lost = before - self.hashes(laptop.name)
+        lost = before - self._hashes(laptop.name)
         known = sorted(files_of(self._oracle.versions))
         self.step.faults += [f"{laptop.name} lost {file.name} in the upgrade" for file in known if file.h1 in lost]
 
@@ -254,7 +340,9 @@ class Team:
         self.step.cleaned.append(laptop.name)
 
     def _limit_disk(self, laptop: Workstation) -> None:
-        limit = self._rng.choice(_DISK_LIMITS)
+        percent = self._rng.choice(_DISK_LIMITS)
+        self._oracle.members[laptop.name].limit = disks.SMALL_DISK_SIZE * percent // 100
+        limit = f"{percent}%"
         self.step.details.append(limit)
         laptop.p2pmods("config", "set", "disk_limit", limit)
         self._run_out_of_room(laptop)
@@ -266,13 +354,16 @@ class Team:
     def _run_out_of_room(self, laptop: Workstation) -> None:
         """Download a large module that no project needs, which must work although it does not fit."""
         self._oracle.members[laptop.name].has_room = False
-        self._run(laptop, f"go mod download {self._origins.new_large()}", laptop.directory)
+        large = self._origins.new_large()
+        self._run(laptop, f"go mod download {large}", laptop.directory)
+        self._oracle.download(laptop.name, large)
 
     def _free_disk(self, laptop: Workstation) -> None:
         if not disks.free(laptop.data):
             laptop.p2pmods("config", "set", "disk_limit", disks.AMPLE_LIMIT)
         self.step.cleaned.append(laptop.name)  # It may have evicted files since the oracle last looked.
         self._oracle.members[laptop.name].has_room = True
+        self._oracle.members[laptop.name].limit = None
 
     def _damage(self, laptop: Workstation) -> None:
         found = disks.find_copies(laptop.data)
@@ -292,6 +383,11 @@ class Team:
         member = self._oracle.members[laptop.name]
         self._clocks.shift_date(laptop, -member.days_ahead)
         member.days_ahead = 0
+        member.ignores_news = member.is_oldest
+
+
+def _directory(laptop: Workstation, project: str) -> Path:
+    return laptop.directory / "src" / project
 
 
 def _check_process(laptop: Workstation) -> None:

@@ -153,13 +153,17 @@ def test_a_newcomer_gets_the_modules_of_an_author_who_left_a_year_ago(tmp_path: 
         history.Event(0, history.Kind.PUBLISH, ("ada",)),
         history.Event(0, history.Kind.DROP_PUBLIC),
         history.Event(0, history.Kind.RETIRE, ("ada",)),
+        history.Event(0, history.Kind.CLONE, ("cy",), "toy"),
+        history.Event(0, history.Kind.DROP_PUBLIC, (), "toy"),
+        history.Event(25, history.Kind.DELETE_CHECKOUT, ("cy",), "toy"),
         history.Event(40, history.Kind.DAMAGE, ("bob",)),
-        history.Event(80, history.Kind.RETIRE, ("cy",)),
+        history.Event(80, history.Kind.QUIT, ("cy",)),
         history.Event(80, history.Kind.LIMIT_DISK, ("bob",)),
         history.Event(90, history.Kind.FREE_DISK, ("bob",)),
     ]
     year = year_runner.run_year(year_runner.make_plan(tmp_path / "programs", GO), tmp_path, SEED, events)
     assert not year.faults, year.describe()
     assert year.counts["versions checked"] == 4
+    assert year.counts["projects ended"] == year.counts["  after a warning"] == 1
     assert year.counts["files repaired"] == 3
     assert year.counts["files evicted"] > 0

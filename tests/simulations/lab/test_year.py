@@ -12,12 +12,13 @@ from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.testing.modzips import make_module_zip
 from simulations.lab.year.disks import damage, find_copies, hash_files
 from simulations.lab.year.history import FOUNDERS, OLDER, SUCCESSORS, Kind, random_history
-from simulations.lab.year.oracle import NOTICE_DAYS, File, Member, Oracle, Origin, Version
+from simulations.lab.year.oracle import NOTICE_DAYS, REST_DAYS, File, Member, Oracle, Origin, Version
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 BOTH = ("zip", "mod")
+APP = ("app", "ada")
 ZIP = File("lib@v1.0.0.zip", "zip")
 
 
@@ -31,7 +32,7 @@ def test_every_history_is_possible_and_has_every_kind_of_event(is_mixed: bool) -
         online, left_on, upgraded = set(FOUNDERS), {}, set()
         for event, name in ((it, laptop) for it in events for laptop in it.laptops):
             assert (name not in online) == (event.kind in (Kind.JOIN, Kind.RETURN, Kind.REMOVE))
-            if event.kind in (Kind.LEAVE, Kind.RETIRE):
+            if event.kind in (Kind.LEAVE, Kind.RETIRE, Kind.QUIT):
                 online.remove(name)
                 left_on[name] = event.day
             elif event.kind in (Kind.JOIN, Kind.RETURN):
@@ -48,7 +49,10 @@ def team_with(origin: Origin, *, is_needed: bool = True, is_gone: bool = True) -
     oracle, version = Oracle(), Version("lib", "v1.0.0", origin, *BOTH)
     oracle.members = {"ada": Member(), "bob": Member()}
     oracle.versions = [version]
-    oracle.needs = {("app", "cy"): [version]} if is_needed else {}
+    if is_needed:
+        oracle.use(APP, [version])
+    else:
+        oracle.download("ada", version)
     oracle.gone = {version: 0} if is_gone else {}
     assert oracle.observe({"ada": BOTH, "bob": ["mod"]}) == []
     return oracle, version
@@ -121,6 +125,71 @@ def test_the_go_mod_of_a_dropped_version_is_owed_while_its_zip_exists() -> None:
     assert ("dan", File("lib@v1.0.0.mod", "mod")) in oracle.owed({})
     del oracle.members["ada"]
     assert not oracle.owed({})
+
+
+def pass_days(oracle: Oracle, days: int) -> None:
+    oracle.day += days
+    oracle.end_rested()
+    oracle.spread_news()
+
+
+@pytest.mark.parametrize("reason", [None, "exists", "added", "recent", "absent", "left", "shared"])
+def test_a_deleted_project_is_released_unless_there_is_a_reason_to_keep_it(reason: str | None) -> None:
+    oracle, version = team_with(Origin.PUBLIC)
+    oracle.deleted = set() if reason == "exists" else {APP}
+    oracle.added = {APP} if reason == "added" else set()
+    oracle.members["ada"].is_online = reason != "absent"
+    oracle.members["bob"].limit = 99
+    if reason == "left":
+        del oracle.members["ada"]
+    if reason == "shared":
+        oracle.use(("app", "bob"), [version])
+    pass_days(oracle, REST_DAYS - (reason == "recent"))
+    faults = [
+        *oracle.observe({"ada": BOTH, "bob": BOTH}),
+        *oracle.excess("bob", {"zip": 100}),
+        *oracle.stale_warnings("bob", [str(version)]),
+    ]
+    assert oracle.protected() == ({version} if reason else set())
+    assert len(faults) == (0 if reason else 3)
+    assert not oracle.excess("bob", {"zip": 99})
+
+
+def test_a_removed_project_is_released_once_the_whole_team_can_have_heard() -> None:
+    oracle, version = team_with(Origin.PRIVATE)
+    oracle.members["bob"].is_online = False
+    oracle.end(APP, oracle.day)
+    pass_days(oracle, 1)
+    assert oracle.protected() == oracle.released() == set()
+    oracle.members["bob"].is_online = True
+    pass_days(oracle, 1)
+    assert oracle.unsendable() == {version}
+
+
+def test_a_replaced_version_loses_its_warning_at_once_but_is_shared_for_a_month() -> None:
+    oracle, version = team_with(Origin.PUBLIC)
+    oracle.use(APP, [])
+    pass_days(oracle, 1)
+    assert oracle.stale_warnings("bob", [str(version)])
+    assert not oracle.unsendable()
+    pass_days(oracle, REST_DAYS)
+    assert oracle.unsendable() == {version}
+
+
+def test_a_needed_zip_that_the_proxy_has_is_no_reason_to_exceed_the_limit() -> None:
+    oracle, _ = team_with(Origin.PUBLIC, is_gone=False)
+    oracle.members["ada"].limit = 99
+    assert oracle.excess("ada", {"zip": 100})
+
+
+@pytest.mark.parametrize("is_oldest", [False, True])
+def test_a_project_that_the_oldest_version_has_stopped_listing_is_kept_but_not_owed(is_oldest: bool) -> None:
+    oracle, version = team_with(Origin.PRIVATE)
+    oracle.members["ada"].is_oldest = is_oldest
+    pass_days(oracle, REST_DAYS)
+    oracle.members["ada"].is_oldest = False
+    assert oracle.protected() == {version}
+    assert oracle.owed({}) == (set() if is_oldest else {("bob", ZIP)})
 
 
 def test_only_intact_files_outside_the_quarantine_are_copies(tmp_path: Path) -> None:
