@@ -37,6 +37,7 @@ class Desk:
         need = Need(f"a.example/{name}@v1.0.0.zip", "h1:" + "A" * 43 + "=")
         (self.home / name).mkdir(parents=True, exist_ok=True)
         (self.home / name / "go.sum").write_text(f"{need.path} v1.0.0 {need.h1}\n")
+        (self.home / name / "go.mod").write_text("module a.example/app\n")
         arguments = str(self.home / name), BuildSettings(), Needs((need,), (need,))
         if is_added:
             self.projects.add(*arguments, is_local=False)
@@ -104,6 +105,42 @@ def test_protection_returns_with_the_clock_or_the_checkout_but_not_with_its_name
     assert desk.protected() == {"moved"}
     desk.projects.use(str(reused), BuildSettings())
     assert desk.protected() == {"moved"}
+
+
+@pytest.mark.posix("symbolic links")
+def test_checkout_behind_a_link_stays_protected_when_the_target_moves(desk):
+    link, target = desk.home / "src", desk.home / "small"
+    target.mkdir()
+    link.symlink_to(target)
+    app = desk.build("src/app")
+    link.unlink()
+    link.symlink_to(target.rename(desk.home / "large"))
+    assert [desk.protected(days) for days in (31, 0)] == [{"src/app"}] * 2
+    shutil.rmtree(app)
+    assert desk.protected() == set()
+
+
+def test_restored_workspace_is_protected_again(desk):
+    work = desk.build("work")
+    (work / "go.work").write_text("go 1.21\nuse ./app\n")
+    (work / "app").mkdir()
+    (work / "app" / "go.mod").write_text("module a.example/app\n")
+    (work / "go.sum").rename(work / "app" / "go.sum")
+    trash = work.rename(desk.home / "trash")
+    assert desk.protected(31) == set()
+    trash.rename(work)
+    assert desk.protected() == {"work"}
+
+
+def test_new_clone_of_a_later_commit_protects_the_versions_that_it_still_lists(desk):
+    app = desk.build("app")
+    needs = (*desk.projects.find(str(app)).listed, Need("a.example/leak@v1.0.0.zip", "h1:" + "E" * 43 + "="))
+    desk.projects.use(str(app), BuildSettings(), Needs(needs, needs))
+    assert desk.protected() == {"app", "leak"}
+    clone = app.rename(desk.home / "clone")
+    assert desk.protected(31) == set()
+    clone.rename(app)
+    assert desk.protected() == {"app"}
 
 
 @pytest.mark.skipif(os.name == "nt", reason="Windows has no table of mounts")

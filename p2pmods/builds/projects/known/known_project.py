@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import secrets
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from p2pmods.builds.projects.git.location import UNKNOWN, Location
@@ -13,7 +13,7 @@ from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
 from p2pmods.protocol.replication.needs import Need
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Container, Iterable, Mapping
 
     from p2pmods.config.values.private_lists import PrivateLists
     from p2pmods.go.gocmd.build_mode import BuildMode
@@ -123,6 +123,13 @@ class KnownProject:
         if self.committed.location == self.location or not (self.fetched or self.rest):
             return self.location
         return self.location.including(self.committed.location)
+
+    def needing_only(self, kept: Container[Need]) -> KnownProject:
+        """Return the project with no needs but the `kept` ones of its working tree."""
+        listed = tuple(need for need in self.listed if need in kept)
+        build = tuple(need for need in self.build if need in kept)
+        committed = replace(self.committed, incoming=(), old=())
+        return replace(self, listed=listed, build=build, fetched=(), rest=(), committed=committed)
 
     def needs(self, platforms: Iterable[str] = ()) -> tuple[Need, ...]:
         """Return all files to keep, with its toolchains for each of `platforms` (GOOS-GOARCH) too."""

@@ -150,13 +150,11 @@ class Projects:
     def moved_on(self) -> list[KnownProject]:
         return [project for project in self.known() if project.is_deleted and self.is_resting(project)]
 
-    def mark_deleted(self, results: Iterable[tuple[KnownProject, bool, str]]) -> None:
-        """Set `is_deleted` and `mount` of each project, unless it has changed since its directory was checked."""
+    def replace_checked(self, results: Iterable[tuple[KnownProject, KnownProject]]) -> None:
+        """Replace each project with the result of checking its directory, unless it has changed since."""
         with self._lock:
             changed = {
-                old.directory: replace(old, is_deleted=is_deleted, mount=mount)
-                for old, is_deleted, mount in results
-                if (old.is_deleted, old.mount) != (is_deleted, mount) and self._projects.get(old.directory) is old
+                old.directory: new for old, new in results if new != old and self._projects.get(old.directory) is old
             }
             if changed:
                 self._loaded = self._projects | changed
@@ -268,7 +266,7 @@ class Projects:
         if (known := self._projects.get(directory)) is None:
             return KnownProject(directory, real_path=real, location=location)
         if known.is_deleted:  # This may be another checkout under the same name.
-            known = replace(_without_needs(known), is_deleted=False, problem=UNREAD if self.is_followed else "")
+            known = replace(known.needing_only(()), is_deleted=False, problem=UNREAD if self.is_followed else "")
         both = replace(location.after(known.location), is_known=location.is_known and known.location.is_known)
         return replace(known, real_path=real, location=both)
 
@@ -318,7 +316,7 @@ class Projects:
             projects = self._projects.copy()
             for name, checkout in checkouts.items():
                 old = projects.get(name) or KnownProject(name, real_path=checkout.real_path)
-                projects[name] = replace(_without_needs(old), at=0.0, is_added=False, is_deleted=True)
+                projects[name] = replace(old.needing_only(()), at=0.0, is_added=False, is_deleted=True)
             self._set_all(projects.values())
             # A new object makes the catalog and the used files follow at once.
             self._set_exclusions(self.exclusions.with_items(self.exclusions.items), must_save=True)
@@ -605,11 +603,6 @@ def _lists_after_use(project: KnownProject, command: tuple[PrivateLists, ...]) -
 def _confirmed(project: KnownProject, private: Iterable[PrivateLists]) -> KnownProject:
     settings = replace(project.settings, private=tuple(dict.fromkeys(without_goproxy(private))))
     return replace(project, settings=settings, is_confirmed=True, confirmed_private=settings.private)
-
-
-def _without_needs(project: KnownProject) -> KnownProject:
-    committed = replace(project.committed, incoming=(), old=())
-    return replace(project, listed=(), build=(), fetched=(), rest=(), committed=committed)
 
 
 def _with_earlier(needs: Needs, project: KnownProject) -> Needs:

@@ -7,18 +7,22 @@ the record of last needs keeps a `Whereabouts` by which the same rule can still 
 from __future__ import annotations
 
 import os
+from contextlib import suppress
+from dataclasses import replace
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError
+from p2pmods.builds.projects.git.location import locate
 from p2pmods.builds.projects.known.deletion import is_absent, is_deleted, listed_mounts, mount_point
 from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
+from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gocmd.project import read_bounded
 from p2pmods.go.gomod.h1 import MAX_GO_SUM
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from p2pmods.builds.projects.known.known_project import KnownProject, Whereabouts
     from p2pmods.builds.projects.known.registry import Projects
@@ -38,25 +42,20 @@ class CheckoutWatch:
         """Update the list of projects, and `deleted`. Blocks, but not indefinitely."""
         projects = self._projects
         known = {project.directory: project for project in (*projects.resting(), *projects.moved_on())}
-        checkouts = {name: item for name, item in forgotten.items() if projects.is_resting(item)}
-        checkouts |= {name: project.checkout for name, project in known.items()}
+        resting = [name for name, item in forgotten.items() if projects.is_resting(item)]
         mounts = cache(listed_mounts)
-        results: dict[str, tuple[bool, str]] = {}
+        checked: list[tuple[KnownProject, KnownProject]] = []
+        deleted: list[Whereabouts] = []
 
         def visit(name: str) -> None:
-            path, mount = checkouts[name].real_path, checkouts[name].mount
-            if name in known and known[name].is_deleted:
-                results[name] = not _has_returned(known[name]), mount
-            elif not mount and os.path.lexists(Path(path, "go.mod")):
-                results[name] = False, mount_point(path, mounts())
-            else:
-                used_at = (known.get(name) or checkouts[name]).at
-                results[name] = is_deleted(path, mount, mounts(), used_at), mount
+            if name in known:
+                checked.append((known[name], _checked(known[name], mounts)))
+            elif _is_gone(name, forgotten[name], mounts):
+                deleted.append(forgotten[name])
 
-        self._visitor.visit_all(checkouts, visit)
-        found = results.copy()
-        self.deleted = frozenset(checkouts[name] for name in found.keys() - known.keys() if found[name][0])
-        projects.mark_deleted([(known[name], *found[name]) for name in found.keys() & known.keys()])
+        self._visitor.visit_all({*known, *resting}, visit)
+        self.deleted = frozenset(deleted.copy())
+        projects.replace_checked(checked.copy())
 
     def find_absent(self, directories: set[str]) -> set[str]:
         """Return the directories that are not found now. Blocks, but not indefinitely."""
@@ -69,10 +68,37 @@ class CheckoutWatch:
         return is_deleted or self._projects.exclusions.removes_checkout(forgotten)
 
 
-def _has_returned(project: KnownProject) -> bool:
-    """Return whether a deleted checkout was restored. Another one under its name must not revive its needs."""
-    try:
-        words = set(read_bounded(Path(project.directory, "go.sum"), MAX_GO_SUM).split())
-    except UserError:
+def _checked(project: KnownProject, mounts: Callable[[], set[str]]) -> KnownProject:
+    """Return a resting project as its directory shows it now."""
+    if project.is_deleted:
+        return _restored(project) or project
+    path = project.real_path or project.directory
+    if not project.mount and any(os.path.lexists(Path(path, name)) for name in ("go.mod", "go.work")):
+        return replace(project, mount=mount_point(path, mounts()))
+    return replace(project, is_deleted=True) if _is_gone(project.directory, project, mounts) else project
+
+
+def _is_gone(directory: str, checkout: KnownProject | Whereabouts, mounts: Callable[[], set[str]]) -> bool:
+    """A `directory` behind a symbolic link outlives its real path if the link's target is moved."""
+    if os.path.exists(directory):  # noqa: PTH110  # Path.exists raises some errors.
         return False
-    return bool(project.listed) and all(need.h1.encode() in words for need in project.listed if need.h1)
+    return is_deleted(checkout.real_path or directory, checkout.mount, mounts(), checkout.at)
+
+
+def _restored(project: KnownProject) -> KnownProject | None:
+    """Return a deleted project whose checkout is back. Another commit revives only the needs that it shares."""
+    if not project.listed or is_absent(project.directory):
+        return None
+    words = set[bytes]()
+    for mode in project.modes or [BuildMode()]:
+        with suppress(UserError, OSError, ValueError):
+            files = mode.find_files(Path(project.directory))
+            words.update(*(read_bounded(file, MAX_GO_SUM).split() for file in (files.sums if files else ())))
+    shared = {need for need in project.listed if need.h1.encode() in words}
+    if not shared:
+        return None
+    if all(need in shared for need in project.listed if need.h1):
+        return replace(project, is_deleted=False)
+    if locate(project.directory).repository != project.location.repository:  # The other one may be hidden.
+        return None
+    return replace(project.needing_only(shared), is_deleted=False)
