@@ -295,7 +295,9 @@ class Workday:
         zips = list(modules.rglob("*.zip"))
         member.p2pmods("clean")
         names = (file.relative_to(modules).with_suffix("").as_posix() for file in zips if not file.exists())
-        if freed := [name.replace("!", "").replace("/@v/", " ") for name in names]:
+        versions = (name.replace("!", "").replace("/@v/", " ") for name in names)
+        needed = "".join(map(_sums_in, self.builds[member]))  # Freeing one of these excuses no failure.
+        if freed := [version for version in versions if f"{version} h1:" not in needed]:
             self.runs[:] = [run for run in self.runs if run.member is not member or not _may_need(run.command, freed)]
 
     def clean_module_cache(self, member: Workstation) -> None:
@@ -451,9 +453,13 @@ class Workday:
         machine.shell(line, directory)
 
 
+def _sums_in(directory: Path) -> str:
+    return "".join(file.read_text() for file in directory.rglob("*.sum")).lower()
+
+
 def _may_need(command: Command, versions: Sequence[str]) -> bool:
     """Return whether a command may need the zip of a `path version` in lowercase. No go.sum lists those of a tool."""
-    sums = "".join(file.read_text() for file in command.source.rglob("*.sum")).lower()
+    sums = _sums_in(command.source)
     return command.kind == "tool" or any(f"{version} h1:" in sums for version in versions)
 
 
