@@ -213,7 +213,9 @@ class Planner:
             plan.announced[team.name] = sets
             plan.complete[team.name] = list(sets.values())
             if team.role.announces:
-                plan.dropped[team.name] = dropped_to_announce(record, team.key, team.node, team.members, sets)
+                plan.dropped[team.name] = dropped_to_announce(
+                    record, team.key, team.node, team.members, sets, reported=self.store.vanished.reported()
+                )
         self._place(plan, teams, own, record)
         return plan
 

@@ -123,7 +123,8 @@ class Replicator:
             for team in self._teams()
         ]
         planner, hour = self._planner, time.time() // _REPLAN_INTERVAL
-        wishes = planner.last_copies.version, planner.extras.used_files.version, planner.store.vanished.names()
+        vanished = planner.store.vanished.names(), planner.store.vanished.reported()
+        wishes = planner.last_copies.version, planner.extras.used_files.version, vanished
         local = wishes, planner.inventory.version, planner.privacy.state, self._private_changes
         return teams and (teams, local, hour, planner.toolchains and planner.toolchains.needs.state)
 

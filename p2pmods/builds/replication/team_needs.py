@@ -21,13 +21,13 @@ from p2pmods.builds.projects.retention.last_needs import ANY_MEMBER, INHERITED, 
 from p2pmods.builds.replication.team import read_catalogs
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.replication.catalogs import ProjectSet, keepers
-from p2pmods.protocol.replication.dropped import Dropped, decode_dropped, encode_dropped
+from p2pmods.protocol.replication.dropped import Dropped, decode_dropped, encode_dropped, file_id
 from p2pmods.protocol.replication.messages import PUBLISHED, REPOSITORIES, USED, passed_on_for, passed_on_id
 from p2pmods.protocol.replication.needs import MAX_NEEDS, Need
 from p2pmods.store.datadir.identity_file import saved_node_id
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping
+    from collections.abc import Collection, Container, Iterable, Mapping
     from pathlib import Path
 
     from p2pmods.builds.projects.retention.last_needs import LastNeeds, Sighting
@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from p2pmods.protocol.replication.messages import Catalog
 
 MAX_NAMED_MEMBERS: Final = 16  # whose files are passed on in separate sets; those of earlier members share one
+_UNREPORTED: Final = ANY_MEMBER  # names the list of passed-on zips that the announcer does not report as vanished
 
 
 def member_name(node: str) -> str:
@@ -130,11 +131,18 @@ class TeamNeeds:
         """Return the names of the files of which any member wants copies."""
         return {need.name for item in self._catalogs.sets.values() for need in item.needs if need.size}
 
-    def claimed_vanished(self) -> set[str]:
-        others = (catalog for node, catalog in self._catalogs.members.items() if node != self._node)
-        summaries = (summary for catalog in others for summary in catalog.announcement.sets)
-        sets = {self._catalogs.sets[summary.digest] for summary in summaries if passed_on_for(summary.id)}
-        return {need.name for item in sets for need in item.needs if need.is_zip and not need.h1}
+    def claimed_vanished(self, *, only_reported: bool) -> set[str]:
+        claims = set[tuple[bytes, Dropped]]()
+        for node, catalog in self._catalogs.members.items():
+            digests = [summary.digest for summary in catalog.announcement.sets if passed_on_for(summary.id)]
+            if digests and node != self._node:
+                lists = decode_dropped(catalog.announcement) if only_reported else {}
+                claims.update((digest, lists.get(_UNREPORTED, Dropped())) for digest in digests)
+        names = set[str]()
+        for digest, unreported in claims:
+            zips = _public_zips([self._catalogs.sets[digest]])
+            names.update(need.name for need in zips - unreported.among(zips))
+        return names
 
     def needs_in(self, record: LastNeeds) -> set[Need]:
         """Return the needs of the teammates' projects, and those of this machine's that the team knows of."""
@@ -159,18 +167,34 @@ def needs_to_pass_on(
 
 
 def dropped_to_announce(
-    record: LastNeeds, team: str, node: str, members: Mapping[str, Catalog], sets: Mapping[bytes, ProjectSet]
+    record: LastNeeds,
+    team: str,
+    node: str,
+    members: Mapping[str, Catalog],
+    sets: Mapping[bytes, ProjectSet],
+    *,
+    reported: Container[str],
 ) -> bytes:
-    """Return the encoded lists of this `node`, which is about to announce `sets`, and of the absent members."""
+    """Return the encoded lists of this `node`, which is about to announce `sets`, and of the absent members.
+
+    `reported` has the vanished zips that this node's proxy once had.
+    """
     own = member_name(node)
     lists = {}
     if (told := record.told.get(team, Told())).dropped:
         needed = {item for name, item in sets.items() if name != USED and passed_on_for(name) in ("", own)}
         names = {need.name for item in needed for need in item.needs}
         lists[own] = told.to_announce(names)
+    passed_on = _public_zips(item for name, item in sets.items() if passed_on_for(name))
+    if unreported := sorted(file_id(need) for need in passed_on if need.name not in reported):
+        lists[_UNREPORTED] = Dropped(ids=tuple(unreported))
     present = present_members(members) | {own}
     lists |= {name: item for (key, name), item in record.dropped.items() if key == team and name not in present}
     return encode_dropped(lists)
+
+
+def _public_zips(sets: Iterable[ProjectSet]) -> set[Need]:
+    return {need for item in sets for need in item.needs if need.is_zip and not need.h1}
 
 
 def select_irreplaceable(needs: Iterable[Need], vanished: Collection[str]) -> list[Need]:

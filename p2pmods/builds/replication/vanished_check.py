@@ -91,7 +91,8 @@ class _Plan:
 
     upcoming: dict[str, _Wait] = field(default_factory=dict)  # those that are due within an hour
     controls: tuple[str, ...] = ()  # all of them; those that the upstream is most likely to serve come first
-    claimed: frozenset[str] = frozenset()  # those that have vanished according to a teammate
+    claimed: frozenset[str] = frozenset()  # those that a teammate passes on
+    reported: frozenset[str] = frozenset()  # those of them that the teammate's proxy once had
     cost: float = 0.0  # the processor time that it took, in seconds
 
 
@@ -170,6 +171,7 @@ class VanishedCheck:
         self.store.vanished.discard([name for name in unneeded if not self.store.rows_for(Need(name).key)])
         checks = self.store.zip_checks.all()
         claimed = self.last_copies.claimed_vanished()
+        reported = self.last_copies.claimed_vanished(only_reported=True)
         lists = self._project_lists()
         paths = {Need(name).path for name in needed}
         public = {path for path in paths if self._is_public(path, lists)}
@@ -184,7 +186,7 @@ class VanishedCheck:
             if (wait.is_over(now) or wait.is_over(now + HOUR)) and self._may_send(need.key, lists):
                 upcoming[need.name] = wait
         controls = sorted(watched, key=lambda name: (watched[name].missing_since is not None, -watched[name].at))
-        return _Plan(upcoming, tuple(controls), claimed, time.thread_time() - started)
+        return _Plan(upcoming, tuple(controls), claimed, reported, time.thread_time() - started)
 
     def _next_probe(self, name: str, check: ZipCheck, *, is_claimed: bool) -> _Wait:
         """Return the wait before the next probe of a zip."""
@@ -282,8 +284,8 @@ class VanishedCheck:
         name, vanished = str(key), self.store.vanished
         was_served = await trio.to_thread.run_sync(self._was_served, key, check)
         before = vanished.absence(name)
-        # A later claim does not count, because it may be the echo of this node's own.
-        is_known = name in self._plan.claimed if before is None else before.was_served
+        # A later claim does not count, because it may be an older node's echo of this node's own.
+        is_known = name in self._plan.reported if before is None else before.was_served
         absence = Absence(response.reason, is_known or response.is_takedown or was_served)
         self.store.zip_checks.record_missing(key.module)
         vanished.add([name], absence)

@@ -134,7 +134,9 @@ class Laptop:
         sets = sets_to_pass_on(needs_to_pass_on(self.record, TEAM, members, ()))
         for name in self.projects.keys() - self.hidden:
             sets[name.encode().ljust(8)] = ProjectSet.of(self.projects[name])
-        dropped = b"" if self.is_old else dropped_to_announce(self.record, TEAM, self.node, members, sets)
+        dropped = (
+            b"" if self.is_old else dropped_to_announce(self.record, TEAM, self.node, members, sets, reported=())
+        )
         self.catalogs.announce(self.key, "", "linux-amd64", sets, (), now=now, dropped=dropped)
         self.look()
 

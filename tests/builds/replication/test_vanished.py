@@ -20,7 +20,7 @@ from simulations import upstream_faults as faults
 from tests.builds.projects.samples import add_project
 from tests.builds.replication.releases import WITH_GIT, release
 from tests.builds.replication.replicas import GADGET, has, start, wait_kept
-from tests.mesh.private_modules import fetch_statuses
+from tests.mesh.private_modules import TEAM, fetch_statuses
 from tests.polling import wait_until
 from tests.world import WIDGET
 
@@ -203,6 +203,22 @@ async def test_a_teammates_zip_is_reported_only_if_the_proxy_once_had_it(
         assert await calendar.vanished() == expected
 
 
+async def test_members_with_a_curated_mirror_do_not_take_each_others_copies_for_a_takedown(world, cluster, calendar):
+    world.publish(WIDGET), world.publish(GADGET)
+    ann = await start(cluster, "ann")
+    bob = calendar.node = await start(cluster, "bob", ann)
+    await add_project(world, ann, WIDGET, GADGET)
+    await wait_kept(bob, WIDGET), await wait_kept(bob, GADGET)
+    await cluster.stop(ann)
+    world.upstream.fault(f"{WIDGET.path}/@v/", faults.status(404, "not approved"))
+    await calendar.advance(40 * DAY)
+    cat = calendar.node = await start(cluster, "cat", bob)
+    await wait_kept(cat, WIDGET)
+    await calendar.advance(0)
+    assert cat.node.store.vanished.names() == {f"{WIDGET}.zip"}
+    assert await calendar.vanished() == set()
+
+
 async def test_a_version_from_an_earlier_release_gains_the_proxys_words_as_plain_text(world, calendar):
     await calendar.start(WIDGET, GADGET)
     world.upstream.fault(WIDGET.path, faults.status(404, "malware\x1b[2J\nhint: " + "x" * 5000))
@@ -270,6 +286,9 @@ async def test_a_copy_is_probed_at_once_only_if_a_teammate_passes_it_on_as_vanis
     await calendar.advance(0)
     version = (await cat.why(WIDGET))["vanished"]
     assert (version["copies"], version["here"], version["projects"]) == (2, True, [])
+    await cat.control("DELETE", f"swarms/{TEAM.name}")
+    await wait_until(lambda: all(team.name != TEAM.name for team in cat.node.commands.projects.last_copies.teams()))
+    assert await calendar.vanished() == set()
 
 
 async def test_a_node_finds_out_by_itself_that_a_new_project_needs_a_vanished_version(world, cluster, monkeypatch):

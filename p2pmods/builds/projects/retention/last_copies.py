@@ -56,7 +56,7 @@ class KnownTeam(Protocol):
 
     def announced(self) -> set[str]: ...
 
-    def claimed_vanished(self) -> set[str]: ...
+    def claimed_vanished(self, *, only_reported: bool) -> set[str]: ...
 
 
 class LastCopies:
@@ -153,9 +153,9 @@ class LastCopies:
         record = self.record()
         return find_protections(record, self._look(record), self._projects, self._watch, zips)
 
-    def claimed_vanished(self) -> frozenset[str]:
-        """Return the names of the public zips that teammates pass on, which says that they have vanished."""
-        return frozenset[str]().union(*(team.claimed_vanished() for team in self.teams()))
+    def claimed_vanished(self, *, only_reported: bool = False) -> frozenset[str]:
+        """Return the names of the public zips that teammates pass on, or only those that they report too."""
+        return frozenset[str]().union(*(team.claimed_vanished(only_reported=only_reported) for team in self.teams()))
 
     def interest(self, team_demand: Mapping[str, Demand]) -> Interest:
         """Return what the deletion rule must know about the projects. `team_demand` is `Plan.demand`."""
