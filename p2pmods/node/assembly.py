@@ -125,9 +125,10 @@ def _backups(
 ) -> dict[Backup, Confirm]:
     """Return the ways in which this node can confirm that a file exists elsewhere."""
     probes = UpstreamProbes(context.store, lambda: upstream.client, core.privacy.counts_as_public)
-    backups: dict[Backup, Confirm] = {Backup.UPSTREAM: probes.confirm}
-    if not core.network.is_metered:
-        backups[Backup.UPSTREAM_CONTENT] = probes.confirm_content
+    backups: dict[Backup, Confirm] = {
+        Backup.UPSTREAM: probes.confirm,
+        Backup.UPSTREAM_CONTENT: probes.confirm_content,
+    }
     if sharing.bucket_writer is not None:
         backups[Backup.BUCKET] = sharing.bucket_writer.confirm
     if replication.confirmations is not None:

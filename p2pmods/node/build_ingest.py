@@ -84,6 +84,7 @@ def build_ingest(
         nursery=background,
         limits=limits.proofs,
         pacer=upstream.client.lookup_pacer,
+        network=core.network,
     )
     disk_limiter = DiskLimiter(
         store,
@@ -94,6 +95,7 @@ def build_ingest(
         clock=time.time,
         interest=interest,
         backups=backups,
+        network=core.network,
         share=background_share(is_seed=config.seed),
         limits=limits.maintenance,
         module_cache=module_cache,

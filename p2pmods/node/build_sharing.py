@@ -142,7 +142,15 @@ def _build_bucket_writer(
         bucket, store, checksums, signer if config.bucket_private else None, core.signers, core.privacy
     )
     limits = context.limits.maintenance.uploads
-    return BucketWriter(bucket, store, files, checksums, wait_burst_end=ingest.prover.wait_burst_end, limits=limits)
+    return BucketWriter(
+        bucket,
+        store,
+        files,
+        checksums,
+        wait_burst_end=ingest.prover.wait_burst_end,
+        network=core.network,
+        limits=limits,
+    )
 
 
 def _new_build_cache(context: NodeContext, core: CoreParts) -> BuildCache:

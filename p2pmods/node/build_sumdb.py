@@ -59,6 +59,7 @@ def build_sumdb(
             public_peers=core.swarms.may_serve_strangers,
         ),
         track_growth=lambda: context.rules.cooldown()[0] > 0,
+        network=core.network,
         limits=context.limits.sumdb,
     )
     for_peers = PeerSumdbClient(

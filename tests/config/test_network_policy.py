@@ -20,13 +20,13 @@ def promised(*, has_limit, is_paused, is_metered, charge, is_full):
     if is_paused:
         allowed -= uploads
     if is_metered:  # It downloads only what is requested, and uploads only if `upload_limit` is set.
-        allowed &= uploads if has_limit else set()
+        allowed &= {Purpose.LINK, *(uploads if has_limit else ())}
     if charge in range(50) and not has_limit:
         allowed.discard(Purpose.UPLOAD)
     if Purpose.UPLOAD not in allowed:  # Background downloads stop together with uploads.
-        allowed -= {Purpose.COPY, Purpose.PROBE, Purpose.FETCH_FOR_PEER}
+        allowed -= {Purpose.COPY, Purpose.PROBE, Purpose.FETCH_FOR_PEER, Purpose.BUCKET_UPLOAD}
     if is_full:
-        allowed -= {Purpose.COPY, Purpose.PREFETCH, Purpose.FETCH_FOR_GUEST}
+        allowed -= {Purpose.COPY, Purpose.PREFETCH, Purpose.FETCH_FOR_GUEST, Purpose.LINK}
     return allowed
 
 
@@ -58,3 +58,19 @@ async def test_every_state_allows_what_the_manual_promises(autojump_clock, has_l
 async def test_nothing_is_downloaded_before_the_connection_has_been_checked(autojump_clock):
     with pytest.raises(trio.TooSlowError), trio.fail_after(3600):
         await NetworkPolicy(metered=None).may_download(Purpose.PREFETCH)
+
+
+async def test_work_is_canceled_only_by_a_condition_that_forbids_it():
+    network, steps = NetworkPolicy(metered=None), []
+    await set_conditions(network)
+
+    async def work():
+        for metered in (False, True):
+            await set_conditions(network, charge=10, metered=metered)
+            await trio.lowlevel.checkpoint()
+            steps.append(metered)
+        return "done"
+
+    for _ in range(2):  # The second time, it does not start.
+        assert (await network.while_allowed(Purpose.BACKGROUND, work), steps) == (None, [False])
+    assert await network.while_allowed(Purpose.LINK, work) == "done"

@@ -55,6 +55,10 @@ class CopyGate:
                 return Problem("the disk is nearly full", code=Code.NO_SPACE)
         return None
 
+    def may_link(self) -> bool:
+        """Return whether a file from Go's module cache may be kept, even if there is a `problem`."""
+        return self._network.allows(Purpose.LINK)
+
     async def wait_for_builds(self, *, for_others: bool = False) -> None:
         """Wait a limited time while a build is running or, for a copy `for_others`, while many peers are served."""
         await self._network.wait_known()

@@ -2,7 +2,7 @@
 
 A file in Go's module cache is linked into the store, so that it survives `go clean -modcache`. Any other comes from
 teammates, the bucket or a proxy. Nobody is at the terminal, so version control and credential commands never run.
-A path that may be private is only linked; see `path_review.py`.
+A path that may be private is only linked; see `path_review.py`. So is every file while downloads are suspended.
 
 The toolchains for teammates' projects come next, because often no teammate has them.
 
@@ -140,6 +140,7 @@ class Keeper:
         self._limits = limits
         self._overruled_count = 0  # the files that were no longer allowed in their turn; each causes a new plan
         self._missing: dict[_File, _Missing] = {}  # the plan, with the most urgent file first
+        self._linkable: set[_File] = set()  # those that are on this machine, unless they have needed a request
         self._planned_wishes: object = None
         self._planned_state: object = None
         self._planned_withheld = 0
@@ -199,6 +200,7 @@ class Keeper:
             self._arrived.clear()
         before, wishes, state = self._missing, self._wishes(), self._state()
         self._missing = await trio.to_thread.run_sync(self._find_missing)
+        self._linkable = await trio.to_thread.run_sync(self._find_linkable, self._missing)
         self._planned_wishes = wishes
         self._planned_state = state
         self._planned_withheld = self._privacy.withheld.version
@@ -211,12 +213,22 @@ class Keeper:
         times = {file: self._attempts.get(file, _Attempts()).next_at for file in self._missing}
         due = [file for file, at in times.items() if at <= now and file not in self._arrived]
         problem = self._gate.problem(for_others=False) if due else None
-        self.problem = problem if any(self._missing[file].demand is Demand.OWN for file in due) else None
-        self._queue = deque(file for file in due if file not in self._in_flight and problem is None)
+        suspended = set() if problem is None else set(due) - self._links()
+        self.problem = problem if any(self._missing[file].demand is Demand.OWN for file in suspended) else None
+        self._queue = deque(file for file in due if file not in self._in_flight and file not in suspended)
         if any(self._missing[file].is_required for file in self._queue):
             for scope in self._yielding.values():
                 scope.cancel()
         return min(times.values(), default=math.inf)
+
+    def _find_linkable(self, missing: dict[_File, _Missing]) -> set[_File]:
+        own = [file for file, item in missing.items() if item.demand is not Demand.KEPT_FOR_TEAM]
+        held = self._fetcher.local_files.filter_held([file.key for file in own])
+        return {file for file in own if file.key in held}
+
+    def _links(self) -> set[_File]:
+        """Return the files that may be kept while downloads are suspended."""
+        return self._linkable if self._linkable and self._gate.may_link() else set()
 
     def _start_queued(self, tasks: Tasks) -> None:
         """Fill the free slots. The optional files in flight take none from a required one."""
@@ -226,7 +238,7 @@ class Keeper:
             if len(rivals) >= self._limits.max_own_in_flight:
                 return
             file = self._queue.popleft()
-            if self._is_wanted(item, self._planned_wishes):
+            if self._is_wanted(file, item, self._planned_wishes):
                 self._in_flight[file] = item
                 tasks.start_soon(self._download, tasks, file, self._planned_wishes)
 
@@ -261,9 +273,10 @@ class Keeper:
                 await self._download_ended.park()
             await self._fetcher.wait_committed({file.key.module.path})
 
-    def _is_wanted(self, item: _Missing, wishes: object) -> bool:
+    def _is_wanted(self, file: _File, item: _Missing, wishes: object) -> bool:
         """Return whether a download may start. If `wishes` is out of date, other files may be more urgent."""
-        return self.problem is None and self._allowance.get(item.demand, math.inf) > 0 and self._wishes() == wishes
+        is_allowed = self.problem is None or file in self._links()
+        return is_allowed and self._allowance.get(item.demand, math.inf) > 0 and self._wishes() == wishes
 
     async def _review_attempts(self, missing: dict[_File, _Missing]) -> bool:
         """Reschedule the files for which a source may have appeared, and return whether there were any."""
@@ -442,19 +455,20 @@ class Keeper:
 
     async def _fetch_in_turn(self, file: _File, item: _Missing, wishes: object) -> None:
         key, demand = file.key, item.demand
-        if not self._is_wanted(item, wishes):
+        if not self._is_wanted(file, item, wishes):
             return
         problem = await self._gate.wait_turn(for_others=demand is Demand.KEPT_FOR_TEAM)
         self._yielding.pop(file, None)
         await trio.lowlevel.checkpoint_if_cancelled()  # A file that has yielded must not count as attempted.
-        if demand is Demand.OWN:
+        is_link = problem is not None and file in self._links()
+        if demand is Demand.OWN and not is_link:
             self.problem = problem
         # Decide again, because a command may have overruled the project's patterns during the wait.
         privacy = self._privacy.for_project(item.privacy.project_lists, key.module.path)
         if not privacy.is_allowed:
             self._overruled_count += 1
             return
-        if problem is not None or not self._is_wanted(item, wishes):
+        if (problem is not None and not is_link) or not self._is_wanted(file, item, wishes):
             return
         is_withheld = self._privacy.is_withheld(key.module.path)
         request = FetchRequest(
@@ -464,6 +478,9 @@ class Keeper:
             purpose=FetchPurpose.BACKGROUND,
             privacy=privacy,
         )
+        if is_link:
+            await self._link(file, item, request)
+            return
         is_temporary = True
         is_unlisted = demand is Demand.REPOSITORY and self._teammates.is_unlisted(key)
         count = self._attempts.get(file, _Attempts()).count + 1
@@ -473,9 +490,7 @@ class Keeper:
                     request = await self._fetcher.past_earlier_entries(request)
             with request.applied():
                 size = await self._fetch(request, may_copy=not (is_unlisted or is_withheld))
-            self._arrived.add(file)
-            if demand in self._allowance:
-                self._allowance[demand] -= size
+            self._record_arrival(file, item, size)
             # If no source delivers an `.info` file, it is synthesized and not stored.
             is_temporary = key.kind is not FileKind.INFO or self._pacer.is_slowed or not self._is_online()
         except FetchFailed as failure:
@@ -483,11 +498,27 @@ class Keeper:
                 key.module.path
             )
         finally:  # A success counts too, because the file may not reach the store.
+            is_temporary |= self._gate.problem(for_others=False) is not None  # Its request may have been postponed.
             is_soon = is_temporary and (demand is Demand.OWN or self._privacy.may_ask_proxy(key.module.path))
             longest = self._limits.reread_interval if is_soon else self._limits.max_missing_delay
             is_urgent = is_temporary or item.is_required  # A mirror often has only what builds have read.
             delay = self._backoff(longest).delay(count) if is_urgent else longest
             self._attempts[file] = _Attempts(count, trio.current_time() + delay, is_temporary, is_unlisted)
+
+    async def _link(self, file: _File, item: _Missing, request: FetchRequest) -> None:
+        """Keep a file without a request. If that is impossible, it stays due until downloads resume."""
+        self._linkable.discard(file)
+        with request.applied(), suppress(FetchFailed):
+            if self._has_unknown_origin(request):
+                return
+            result = await self._fetcher.get(replace(request, cached_only=True))
+            if await trio.to_thread.run_sync(self._inventory.find, [Need(str(file.key), file.h1)]):
+                self._record_arrival(file, item, result.size)
+
+    def _record_arrival(self, file: _File, item: _Missing, size: int) -> None:
+        self._arrived.add(file)
+        if item.demand in self._allowance:
+            self._allowance[item.demand] -= size
 
     def _has_unknown_origin(self, request: FetchRequest) -> bool:
         """Return whether the file is already on this machine, and may have come from the project's own proxy."""

@@ -1,11 +1,16 @@
-"""Decides what the node may use the network for, given its battery, its connection, its disk and `p2pmods pause`."""
+"""Decides what the node may use the network for, given its battery, its connection, its disk and `p2pmods pause`.
+
+A background task runs its requests under `while_allowed`. That cancels them instead of failing them, so the task has
+no result that it could take for an outage. Work that outlives its task, such as a shared download, is stopped by the
+HTTP client before each request.
+"""
 
 from __future__ import annotations
 
 import math
 from contextlib import contextmanager
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
@@ -16,7 +21,9 @@ from p2pmods.base.system.battery import battery_charge
 from p2pmods.base.util.listeners import Listeners
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Awaitable, Callable, Iterator
+
+T = TypeVar("T")
 
 LOW_BATTERY_PERCENT: Final = 50  # A discharging battery is low below this charge.
 CHECK_INTERVAL: Final = 30.0  # seconds between checks of the battery and the connection
@@ -34,6 +41,9 @@ class Purpose(Enum):
     PREFETCH_COMPILED = auto()  # the same for compiled packages, which are not written to the store
     COPY = auto()  # replicating this machine's projects and those of peers
     PROBE = auto()  # checking that the upstream still serves their zips
+    BUCKET_UPLOAD = auto()
+    BACKGROUND = auto()  # any request that no command needs, such as those of verification and eviction
+    LINK = auto()  # keeping a file from Go's module cache, which needs only the disk
 
 
 class _Rule(Enum):
@@ -57,6 +67,9 @@ _RULES: Final = {
     Purpose.PREFETCH_COMPILED: (_ALLOW, _DENY,   _ALLOW,      _ALLOW),
     Purpose.COPY:              (_DENY,  _DENY,   _OPT_IN,     _DENY),
     Purpose.PROBE:             (_DENY,  _DENY,   _OPT_IN,     _ALLOW),
+    Purpose.BUCKET_UPLOAD:     (_DENY,  _DENY,   _OPT_IN,     _ALLOW),
+    Purpose.BACKGROUND:        (_ALLOW, _DENY,   _ALLOW,      _ALLOW),
+    Purpose.LINK:              (_ALLOW, _ALLOW,  _ALLOW,      _DENY),
 }
 # fmt: on
 
@@ -84,7 +97,7 @@ class NetworkPolicy:
         self._denying = (_DENY,) if has_upload_limit else (_DENY, _OPT_IN)
         self._checked = trio.Event()
         self._network_changed = trio.Event()
-        self.on_change: Listeners[[]] = Listeners()  # The answers about uploads may have changed.
+        self.on_change: Listeners[[]] = Listeners()  # A condition other than the disk has changed.
 
     def problem(self, purpose: Purpose) -> Problem | None:
         """Return why the network may not be used for `purpose` now, or None if it may."""
@@ -113,6 +126,19 @@ class NetworkPolicy:
         """Like `allows`, but `wait_known` first."""
         await self.wait_known()
         return self.allows(purpose)
+
+    async def while_allowed(self, purpose: Purpose, work: Callable[[], Awaitable[T]]) -> T | None:
+        """Return the result of `work`, or None if it may not start, or was canceled because it may not go on."""
+        if not await self.may_download(purpose):
+            return None
+
+        def cancel_if_denied() -> None:
+            if not self.allows(purpose):
+                scope.cancel()
+
+        with trio.CancelScope() as scope, self.on_change.subscribed(cancel_if_denied):
+            return await work()
+        return None
 
     def set_paused(self, is_paused: bool) -> None:
         with self._changing():

@@ -416,8 +416,8 @@ class Config:
             "--metered", "YES|NO|AUTO", "Treat the connection as metered: do not upload or prefetch.", "auto"
         ),
         unset="`auto`: as NetworkManager reports through `busctl` on Linux, and `false` on other systems",
-        meaning="If true, the node treats the connection as metered. It does not prefetch or download on behalf of "
-        "peers, and it uploads only if `upload_limit` is set.",
+        meaning="If true, the node treats the connection as metered. It postpones downloads and checks that no "
+        "command needs, and uploads only to peers and only if `upload_limit` is set.",
     )
     delta_downloads: bool = setting(
         values.parse_bool,

@@ -116,7 +116,7 @@ class DeferredProofs:
         key, usage = pinned.key, _usage_of(content)
         try:
             async with self._limiter:
-                if not self._has_timed_out:
+                if not self._has_timed_out and not self._prover.is_suspended:
                     with lag_tolerant_timeout(self._timeout) as scope, suppress(SourceError, SumdbError):
                         await self._prover.start(key.module).wait()
                     self._has_timed_out |= scope.cancelled_caught

@@ -2,7 +2,7 @@
 
 The `go` command does not query the database for files that go.sum lists, so the node looks up each record itself. It
 does so while the file is downloading, or later from a queue in the store. The queue survives a restart, and pauses
-while a build is downloading hundreds of files. If a proof contradicts a cached file, however late it arrives, the
+during a large build and on a metered connection. If a proof contradicts a cached file, however late it arrives, the
 file is removed from the store and an alarm is raised. Files in Go's module cache are in the queue too, but only
 if their paths are known to be public; see `public_paths.py`.
 
@@ -37,10 +37,12 @@ from p2pmods.base.errors import (
 )
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.policy.marks import VersionRefused
+from p2pmods.config.settings.network_policy import NetworkPolicy, Purpose
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.proxy.alarms.raising import Alarms, ChecksumMismatch, UnprovenDeliveries
 from p2pmods.proxy.ingest.public_paths import PublicPaths
+from p2pmods.sources.upstream.errors import Postponed
 from p2pmods.store.trust.evidence import SumdbProof
 from p2pmods.store.trust.file_verification import ExpectedHash
 
@@ -111,6 +113,7 @@ class Prover:
         nursery: Tasks,
         limits: ProofLimits,
         pacer: Pacer,
+        network: NetworkPolicy,
         record_home: Callable[[ModuleVersion], str | None] = lambda _module: None,
         record_directories: Sequence[Path] = (),
         find_spared: Callable[[], frozenset[str]] = frozenset,
@@ -119,6 +122,7 @@ class Prover:
         self._find_spared = find_spared
         self._limits = limits
         self._pacer = pacer
+        self._network = network
         self.module_cache_paths = PublicPaths(store, privacy, record_directories)
         self._store = store
         self._sumdb = sumdb
@@ -150,6 +154,12 @@ class Prover:
 
     async def prove_in_turn(self, module: ModuleVersion) -> Proof:
         """Look up a record at the pace of background work. Raises SourceError and SumdbError."""
+        proof = await self._network.while_allowed(Purpose.BACKGROUND, partial(self._prove_in_turn, module))
+        if (proof := proof or self._sumdb.cached_proof(module)) is None:
+            raise Postponed(self._sumdb.name, "postponed by the network policy")
+        return proof
+
+    async def _prove_in_turn(self, module: ModuleVersion) -> Proof:
         postponements = 0
         while True:
             try:
@@ -173,9 +183,14 @@ class Prover:
         with as_waiting_client():
             return await self.start(module).wait()
 
+    @property
+    def is_suspended(self) -> bool:
+        """Whether the network policy allows only the lookups that a command cannot do without."""
+        return not self._network.allows(Purpose.BACKGROUND)
+
     def _defers_lookup(self, key: FileKey) -> bool:
         """Return whether a download should leave its lookup to the queue."""
-        return self._foreground.is_burst or not self._pacer.has_room or str(key) in self.spared
+        return self.is_suspended or self._foreground.is_burst or not self._pacer.has_room or str(key) in self.spared
 
     def cached_hashes(self, key: FileKey) -> list[ExpectedHash]:
         """Return the expected hashes of `key` if its proof is cached, without a lookup."""
@@ -375,6 +390,7 @@ class Prover:
             self._store.file_rows.on_change.subscribed(on_rows_changed),
             self._privacy.unchecked.on_change.subscribed(wake_soon),
             self._privacy.withheld.on_change.subscribed(wake_soon),
+            self._network.on_change.subscribed(self.wake),
         ):
             await self._run_rounds()
 
@@ -383,7 +399,9 @@ class Prover:
             self._wakeup = trio.Event()
             problem = None
             try:
-                problem = await self._run_round()
+                problem = await self._network.while_allowed(Purpose.BACKGROUND, self._run_round)
+                if self.is_suspended:
+                    await self._update_paths()
             except* StoreError as errors:
                 problem = str(errors.exceptions[0])
             delay = self._limits.poll_interval
@@ -415,11 +433,13 @@ class Prover:
 
     async def _due(self) -> list[ModuleVersion]:
         """Return the next versions to look up."""
-        paths = self.module_cache_paths
-        if paths.is_stale:
+        await self._update_paths()
+        return await trio.to_thread.run_sync(self._find_due, self.module_cache_paths.public)
+
+    async def _update_paths(self) -> None:
+        if self.module_cache_paths.is_stale:
             await self.wait_burst_end()
-            await trio.to_thread.run_sync(paths.update)
-        return await trio.to_thread.run_sync(self._find_due, paths.public)
+            await trio.to_thread.run_sync(self.module_cache_paths.update)
 
     def _find_due(self, public: frozenset[str]) -> list[ModuleVersion]:
         self.spared = self._find_spared()
@@ -459,7 +479,7 @@ class Prover:
             try:
                 await self._ask_home(module)
                 with suppress(NotFound):
-                    await self.prove_in_turn(module)
+                    await self._prove_in_turn(module)
             except StoreError:
                 raise
             except Exception as error:  # Not even a bug, which has been logged, may block the queue.

@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import shutil
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import structlog
@@ -16,6 +17,7 @@ import trio
 from p2pmods.base.concurrency.backoff import Backoff, Retry
 from p2pmods.base.concurrency.supervision import stop_if_cancelled
 from p2pmods.base.errors import StoreError
+from p2pmods.config.settings.network_policy import NetworkPolicy, Purpose
 from p2pmods.proxy.maintenance.eviction import Eviction
 from p2pmods.store.deletion_rule import HIGH_WATER, Backup, Demand, Shortage, Worth, is_above_high_water, is_last_copy
 from p2pmods.store.free_space import missing_space
@@ -75,6 +77,7 @@ class DiskLimiter:
         clock: Callable[[], float],
         interest: Callable[[], Interest],
         backups: Callable[[], Mapping[Backup, Confirm]],
+        network: NetworkPolicy,
         share: float,
         limits: MaintenanceLimits,
         module_cache: ModuleCache | None = None,
@@ -95,6 +98,8 @@ class DiskLimiter:
         self._interest = interest
         self._backups = backups
         self._share = share
+        self._network = network
+        network.on_change.append(self._on_network_changed)
 
     def full_reason(self, extra_bytes: int = 0) -> str | None:
         """Return why the store has no room for `extra_bytes` that no local client requested, or None if it has."""
@@ -175,6 +180,10 @@ class DiskLimiter:
         """Check now, because the disk has become low on space."""
         self._wakeup.set()
 
+    def _on_network_changed(self) -> None:
+        if self.is_stuck or self._store.low_space_message() is not None:
+            self.wake()
+
     async def _wait(self, seconds: float) -> None:
         with trio.move_on_after(seconds):
             await self._wakeup.wait()
@@ -233,9 +242,9 @@ class DiskLimiter:
         freed: list[int] = []
         async with self.evicting:
             eviction = await trio.to_thread.run_sync(self._list_files, is_urgent)
-            if self._is_offline():
-                await self._find_on_peers(eviction.files, shortage.ample)
-            chosen = await eviction.choose(shortage)
+            chosen = await self._network.while_allowed(Purpose.BACKGROUND, partial(self._choose, eviction, shortage))
+            if chosen is None:
+                chosen = await eviction.choose_without_requests(shortage)
             try:
                 for start in range(0, len(chosen), self._limits.evict_batch_size):
                     if not is_urgent:
@@ -246,6 +255,11 @@ class DiskLimiter:
                 if freed:
                     log.warning("evicted files from the cache", files=len(freed), bytes=sum(freed), reason=reason)
         return sum(file.size for file in eviction.files if is_last_copy(file))
+
+    async def _choose(self, eviction: Eviction, shortage: Shortage) -> list[Candidate]:
+        if self._is_offline():
+            await self._find_on_peers(eviction.files, shortage.ample)
+        return await eviction.choose(shortage)
 
     def _list_files(self, is_urgent: bool) -> Eviction:
         eviction = Eviction(self._store, self._interest, self._backups(), has_bucket=self._has_bucket)

@@ -113,6 +113,20 @@ class Eviction:
             await self._confirm(doubtful + others[:extra])
             extra = 2 * extra + 1
 
+    async def choose_without_requests(self, shortage: Shortage) -> list[Candidate]:
+        """Like `choose`, but only among the files that nobody wants and that a proxy probably still has.
+
+        The rest leave `files`, because it is unknown which of them are last copies.
+        """
+        for file, row in list(self.files.items()):
+            is_from_proxy = file.is_public or row.source.kind is SourceKind.UPSTREAM
+            max_worth = Worth.MOVED_ON if file.is_public else Worth.NEVER_NEEDED
+            if is_from_proxy and file.worth <= max_worth and not file.demand and not file.is_queued:
+                file.backup = Backup.NONE
+            else:
+                del self.files[file]
+        return await self.choose(shortage)
+
     def _unconfirmed(self, files: Iterable[Candidate]) -> list[Candidate]:
         return [file for file in files if file.backup is not Backup.NONE and file not in self._confirmed]
 

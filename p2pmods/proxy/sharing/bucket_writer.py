@@ -27,6 +27,7 @@ from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import SourceError, StoreError, SumdbError
 from p2pmods.base.problems import Problem
 from p2pmods.config.policy.marks import MarkState
+from p2pmods.config.settings.network_policy import NetworkPolicy, Purpose
 from p2pmods.proxy.sharing.bucket_checksums import read_or_empty
 from p2pmods.sources.bucket.client import BUCKET, NoPermission
 from p2pmods.sources.bucket.layout import ID_KEY, named_key
@@ -65,6 +66,7 @@ class BucketWriter:
         checksums: ChecksumUploader | None,
         *,
         wait_burst_end: Callable[[], Awaitable[None]],
+        network: NetworkPolicy,
         limits: UploadLimits,
     ) -> None:
         self._bucket = bucket
@@ -73,6 +75,7 @@ class BucketWriter:
         self._files = files
         self._checksums = checksums
         self._wait_burst_end = wait_burst_end
+        self._network = network
         self._limits = limits
         self._retry = Retry("upload to the bucket", limits.backoff)
         self._token = trio.lowlevel.current_trio_token()
@@ -109,6 +112,7 @@ class BucketWriter:
             self._store.kept.on_change.subscribed(self._on_rows_changed),
             self._store.manifests.on_saved.subscribed(self._on_manifest_saved),
             self._store.copied_manifests.on_saved.subscribed(self._on_manifest_saved),
+            self._network.on_change.subscribed(self.wake),
         ):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._count_queue)
@@ -208,8 +212,13 @@ class BucketWriter:
                 await self._changed.wait()
 
     async def _run_pass(self) -> None:
-        """Upload the queue. Stop after a page in which anything has failed; the next pass resumes there."""
         await self._update_queue()
+        await self._network.while_allowed(Purpose.BUCKET_UPLOAD, self._upload_queue)
+        if not self._network.allows(Purpose.BUCKET_UPLOAD):
+            await self._remove_unwanted()  # Malware or a leaked secret cannot wait for a better connection.
+
+    async def _upload_queue(self) -> None:
+        """Upload the queue. Stop after a page in which anything has failed; the next pass resumes there."""
         await self._yield_to_builds()
         await self._check_bucket_id()
         await self._remove_unwanted()

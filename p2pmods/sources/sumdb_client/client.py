@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -16,6 +17,7 @@ import trio
 from p2pmods.base.concurrency.backoff import Backoff, FailureLog, Retry
 from p2pmods.base.concurrency.deferred_writes import DeferredWrites
 from p2pmods.base.errors import MalformedData, NotFound, PeerError, SourceError, StoreError, SumdbError
+from p2pmods.config.settings.network_policy import NetworkPolicy, Purpose
 from p2pmods.go.sumdb.note import has_only_other_signers, parse_verifier
 from p2pmods.go.sumdb.records import Proof, format_lookup
 from p2pmods.go.sumdb.tiles import parse_tile_path
@@ -99,6 +101,7 @@ class CachingSumdbClient:
         on_alarm: Callable[[DatabaseAlarm], None] = lambda _: None,
         peering: SumdbPeering = NO_PEERING,
         track_growth: Callable[[], bool] = bool,
+        network: NetworkPolicy | None = None,
         limits: SumdbLimits,
     ) -> None:
         verifier, privacy = parse_verifier(key), peering.privacy
@@ -125,6 +128,7 @@ class CachingSumdbClient:
         self.name = verifier.name
         self._files = files
         self._track_growth = track_growth
+        self._network = network or NetworkPolicy()
         self._growth_log = FailureLog("failed to fetch today's tree head of the checksum database; will retry")
         self._remote = remote
         self._log = log
@@ -197,6 +201,8 @@ class CachingSumdbClient:
             head = open_head(note, self._log.verifier)
         except MalformedData as error:
             raise PeerError(node_id, f"sent an invalid tree head: {error}") from error
+        if not await self._network.may_download(Purpose.BACKGROUND):
+            return await self._checker.check_peer_head(head, node_id, local_only=True)
         with contextlib.suppress(SourceError, SumdbError):
             if self._log.head is None:
                 await self._heads.find_first(self._head_sources())
@@ -219,17 +225,20 @@ class CachingSumdbClient:
         go_retry = Retry("check the local go command's tree head of the checksum database", backoff)
         peers_retry = Retry("check new tree heads of the checksum database", backoff)
         while True:
-            if go_retry.is_due or self._heads.problem is None:
-                await self.sync_with_go()
-                go_retry.record(self._heads.problem)
-            if peers_retry.is_due or self._checker.problem is None:
-                await self._checker.retry_unchecked()
-                peers_retry.record(self._checker.problem)
-            if self._track_growth():
-                await self._fetch_daily_head()
+            await self._network.while_allowed(Purpose.BACKGROUND, partial(self._check_heads, go_retry, peers_retry))
             with contextlib.suppress(StoreError):
                 await trio.to_thread.run_sync(self._files.flush)
             await trio.sleep(self.limits.retry_interval)
+
+    async def _check_heads(self, go_retry: Retry, peers_retry: Retry) -> None:
+        if go_retry.is_due or self._heads.problem is None:
+            await self.sync_with_go()
+            go_retry.record(self._heads.problem)
+        if peers_retry.is_due or self._checker.problem is None:
+            await self._checker.retry_unchecked()
+            peers_retry.record(self._checker.problem)
+        if self._track_growth():
+            await self._fetch_daily_head()
 
     async def _fetch_daily_head(self) -> None:
         """Fetch the latest tree head if none has been recorded today, at most once per `growth_interval`."""

@@ -170,12 +170,12 @@ class HeadChecker:
             if timeout:
                 self._skip_wait_until = trio.current_time() + self._log.limits.retry_interval
 
-    async def check_peer_head(self, head: TreeHead, node_id: str) -> PeerHeadResult:
+    async def check_peer_head(self, head: TreeHead, node_id: str, *, local_only: bool = False) -> PeerHeadResult:
         """Check a peer's own tree head, and remember it for a retry if that is not possible now."""
         if self._log.alarm is not None:
             return PeerHeadResult.FROZEN
         try:
-            outcome = await self._check_peer_head(head, node_id)
+            outcome = await self._check_peer_head(head, node_id, local_only=local_only)
         except SumdbSecurityError:
             return PeerHeadResult.FROZEN
         except _FAILURES:
@@ -246,14 +246,14 @@ class HeadChecker:
             self._record_peer_check(node_id)  # Otherwise each of the many heads in the peer's records would be tried.
         return outcome is not PeerHeadResult.LATER
 
-    async def _check_peer_head(self, head: TreeHead, node_id: str) -> PeerHeadResult:
+    async def _check_peer_head(self, head: TreeHead, node_id: str, *, local_only: bool) -> PeerHeadResult:
         if self._log.head is None:
             return PeerHeadResult.LATER
         # Called only to raise SumdbSecurityError if the stored tiles already show a fork.
         self._log.is_known_consistent(head)
         if self._is_known(head):
             return PeerHeadResult.KNOWN
-        if self._peer_check_lock.statistics().tasks_waiting >= self._log.limits.max_queued_heads:
+        if local_only or self._peer_check_lock.statistics().tasks_waiting >= self._log.limits.max_queued_heads:
             return PeerHeadResult.LATER
         async with self._peer_check_lock:
             if self._is_known(head):

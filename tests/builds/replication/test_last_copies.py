@@ -14,12 +14,14 @@ from p2pmods.base.errors import PeerError, StoreError
 from p2pmods.base.system.state_files import BrokenFile
 from p2pmods.builds.projects.retention import inventory
 from p2pmods.builds.replication import confirmations, team_needs
+from p2pmods.config.settings import network_policy
 from p2pmods.config.state import state_file
 from p2pmods.config.values.values import DiskLimit
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node import build_ingest, build_replication
 from p2pmods.protocol.replication.messages import ConfirmKept
 from p2pmods.protocol.replication.needs import Need
+from p2pmods.proxy.maintenance import disk_limit
 from p2pmods.proxy.maintenance.upstream_probes import UpstreamProbes
 from p2pmods.store.deletion_rule import Demand, Worth
 from p2pmods.store.trust.evidence import Pin
@@ -36,6 +38,7 @@ from tests.builds.replication.replicas import (
     start,
     wait_copies,
 )
+from tests.config.conditions import set_conditions
 from tests.mesh.private_modules import LIB, TEAM
 from tests.mesh.team.rotation import team_mesh
 from tests.polling import wait_until
@@ -393,7 +396,7 @@ async def test_eviction_knows_what_commands_have_used_and_what_the_team_needs(wo
     await wait_until(lambda: interest().demand.get(f"{WIDGET}.zip") is demand)
 
 
-async def test_eviction_downloads_nothing_on_a_metered_network(world, cluster):
+async def test_eviction_of_a_needed_zip_waits_for_the_end_of_a_metered_connection(world, cluster, monkeypatch):
     settings = {"replicate": "own", "no_proxy": "", "no_sumdb": "corp.example", "mesh": False}
     ann = await cluster.start("ann", **settings)
     await add_project(world, ann, world.publish(LIB, noise(100_000), recorded=False))
@@ -401,9 +404,15 @@ async def test_eviction_downloads_nothing_on_a_metered_network(world, cluster):
     await cluster.stop(ann)
     requests = world.request_count(".zip")
     evict_quickly(world)
-    ann = await cluster.start("ann", disk_limit=DiskLimit(50_000, None), metered=True, **settings)
-    await wait_summary(ann, lambda summary: summary["replication"]["last_copy_bytes"])
+    monkeypatch.setattr(disk_limit, "Eviction", rounds := Mock(wraps=disk_limit.Eviction))
+    monkeypatch.setattr(network_policy, "is_metered", AsyncMock(return_value=True))
+    ann = await cluster.start("ann", disk_limit=DiskLimit(50_000, None), metered="auto", **settings)
+    await set_conditions(ann.node.network, metered=True)
+    await wait_until(lambda: rounds.call_count >= 2)
     assert (has_copy(ann, LIB), world.request_count(".zip")) == (True, requests)
+    assert not (await ann.status())["projects"]["replication"]["last_copy_bytes"], "Nobody has been asked."
+    await set_conditions(ann.node.network, metered=False)
+    await wait_until(lambda: not has_copy(ann, LIB))
 
 
 async def test_a_lost_public_zip_stays_in_the_catalog(world, cluster):

@@ -11,6 +11,7 @@ from structlog.testing import capture_logs
 
 from p2pmods.base.concurrency.foreground import Foreground
 from p2pmods.base.errors import NotFound, Refused, SumdbError, Unavailable
+from p2pmods.config.settings.network_policy import NetworkPolicy
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.proxy.ingest.limits import ProofLimits
 from p2pmods.proxy.ingest.prover import Prover
@@ -64,6 +65,7 @@ async def test_failed_lookups_back_off(
             unused,
             Foreground(2, 20, lambda: False),
             pacer=Pacer(),
+            network=NetworkPolicy(),
             privacy=FixedPrivacy(),
             nursery=nursery,
             limits=ProofLimits(),

@@ -11,6 +11,7 @@ import trio
 
 from p2pmods.base.concurrency.foreground import Foreground
 from p2pmods.base.errors import NotFound, PeerError
+from p2pmods.config.settings.network_policy import NetworkPolicy
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.proxy.alarms import raising
@@ -191,6 +192,7 @@ async def test_queue_looks_up_its_own_records_first_and_asks_homes_for_the_rest(
             unused,
             Foreground(2, 20, lambda: False),
             pacer=Pacer(),
+            network=NetworkPolicy(),
             privacy=FixedPrivacy(),
             nursery=nursery,
             limits=ProofLimits(max_in_flight=1),

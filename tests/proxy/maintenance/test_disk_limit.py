@@ -12,6 +12,7 @@ import trio
 import trio.testing
 
 from p2pmods.base.errors import StoreChanged, StoreError
+from p2pmods.config.settings.network_policy import NetworkPolicy
 from p2pmods.config.values.values import DiskLimit
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.node import build_ingest
@@ -75,6 +76,7 @@ class LimitedStore:
             clock=lambda: self.now,
             interest=lambda: Interest(self.demand, self.needed, ()),
             backups=lambda: {Backup.UPSTREAM: self.probe, Backup.UPSTREAM_CONTENT: self.probe},
+            network=NetworkPolicy(),
             share=TEAM_WATER,
             limits=limits or MaintenanceLimits(),
         )

@@ -17,6 +17,7 @@ from p2pmods.go.sumdb.tiles import chain
 from p2pmods.sources.bucket.client import Bucket
 from p2pmods.store.limits import StoreLimits
 from p2pmods.testing.modzips import make_module_zip
+from tests.config.conditions import set_conditions
 from tests.polling import wait_until
 from tests.sources.bucket.nodes import GADGET, NEWER, QUICK, download, key, uploads, wait_uploaded, writer
 from tests.world import WIDGET, noise, open_world
@@ -71,6 +72,24 @@ async def test_the_bucket_gets_the_files_after_what_verifies_them(world, bucket,
     needed = [f"tile/{tile.path}" for tile in chain(300, 301)]
     needed += ["lookup/example.org/!acme/gadget@v1.1.0", "supported", "latest"]
     assert {f"sumdb/{world.log.name}/{name}" for name in needed} <= set(puts[: puts.index(key(GADGET, "mod"))])
+
+
+async def test_uploads_wait_for_the_end_of_a_metered_connection(world, local):
+    world.publish()
+    async with writer(world, local.as_uri(), metered="auto") as seed:
+        await seed.node.network.wait_known()
+        await set_conditions(seed.node.network, metered=True)
+        await download(seed, WIDGET)
+        await seed.node.fetcher.wait_committed()
+        assert await seed.node.prover.prove_all([WIDGET], timeout=60) == 0
+
+        async def is_queued():
+            return (await uploads(seed))["queued"] == 1
+
+        await wait_until(is_queued)
+        assert ((await uploads(seed))["files"], (await uploads(seed))["problem"]) == (0, None)
+        await set_conditions(seed.node.network, metered=False)
+        await wait_uploaded(seed, WIDGET)
 
 
 async def test_only_a_seed_writes_by_default(world, local):
