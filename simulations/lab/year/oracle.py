@@ -116,6 +116,7 @@ class Oracle:
         self._blamed: set[File] = set()
         self._used: dict[Checkout, dict[Version, int]] = {}  # The dates are those of the laptop's clock.
         self._unheard: list[_Change] = []
+        self._was_unsendable: set[Version] = set()  # A copy that began before the laptops slept may end afterward.
         self._unlisted: set[Checkout] = set()
 
     def use(self, checkout: Checkout, needs: list[Version]) -> None:
@@ -161,6 +162,7 @@ class Oracle:
     def spread_news(self) -> None:
         """Record that the nodes have had the time to tell each other."""
         self._unheard = [change for change in self._unheard if not self._can_be_heard(change)]
+        self._was_unsendable = self.unsendable()
 
     def _can_be_heard(self, change: _Change) -> bool:
         """To a member that has missed the change, the project may still be that of an absent owner."""
@@ -171,9 +173,12 @@ class Oracle:
         return set(self.versions).difference(self.wanted(), *(change.versions for change in self._unheard))
 
     def unsendable(self) -> set[Version]:
-        """Return the released versions, except those that a team shares because a command has used them lately."""
+        """Return the released versions, except those that a team shares because a command has used them lately.
+
+        A use is announced for 30 days, and the announcement of a member that then leaves lasts as long again.
+        """
         uses = (use for dates in self._used.values() for use in dates.items())
-        return self.released() - {version for version, date in uses if self.day <= date + REST_DAYS}
+        return self.released() - {version for version, date in uses if self.day <= date + 2 * REST_DAYS}
 
     def wanted(self) -> set[Version]:
         """Return the versions that a newcomer must get."""
@@ -207,7 +212,7 @@ class Oracle:
     def observe(self, hashes: Mapping[str, Collection[str]], cleaned: Collection[str] = ()) -> list[str]:
         """Record the hashes on each member's disk, and return the forbidden changes since the last call."""
         known, protected = files_of(self.versions), files_of(self.protected())
-        unsendable = files_of(self.unsendable())
+        unsendable = files_of(self.unsendable() & self._was_unsendable)
         deleted = []
         faults = []
         for name, member in self.members.items():

@@ -174,7 +174,7 @@ class _Run:
             self._settle(step)
             if self._oracle.has_news():
                 self._work(_NEWS_TIME)
-                self._oracle.spread_news()
+            self._oracle.spread_news()
             if lets_go:
                 self._await_letting_go()
         except BenchFailed as error:

@@ -166,13 +166,13 @@ def test_a_removed_project_is_released_once_the_whole_team_can_have_heard() -> N
     assert oracle.unsendable() == {version}
 
 
-def test_a_replaced_version_loses_its_warning_at_once_but_is_shared_for_a_month() -> None:
+def test_a_replaced_version_loses_its_warning_at_once_but_is_shared_for_a_while() -> None:
     oracle, version = team_with(Origin.PUBLIC)
     oracle.use(APP, [])
     pass_days(oracle, 1)
     assert oracle.stale_warnings("bob", [str(version)])
     assert not oracle.unsendable()
-    pass_days(oracle, REST_DAYS)
+    pass_days(oracle, 2 * REST_DAYS)
     assert oracle.unsendable() == {version}
 
 
