@@ -291,6 +291,11 @@ class Team:
 
     def _quit(self, laptop: Workstation) -> None:
         """Leave the team. That may delete copies, but no last one."""
+        if self._administrators - self._removed == {laptop.name}:
+            successor = next(name for name in self._able_members() if name != laptop.name)
+            self._change_administrators(laptop, f"add {successor}")
+            self._administrators.add(successor)
+        self._administrators.discard(laptop.name)
         laptop.p2pmods("team", "leave", "--yes")
         laptop.p2pmods("stop")
         self.step.cleaned.append(laptop.name)
@@ -304,9 +309,12 @@ class Team:
         administrator.p2pmods("team", "remove", laptop.name, "--yes")
         self._removed.add(laptop.name)
 
+    def _able_members(self) -> list[str]:
+        return [name for name, member in self._oracle.members.items() if member.is_online and member.has_room]
+
     def _administrator(self) -> Workstation:
         """Return an online administrator with room, after appointing one if necessary."""
-        able = [name for name, member in self._oracle.members.items() if member.is_online and member.has_room]
+        able = self._able_members()
         laptop = self._site.machines[min(self._administrators.intersection(able), default=able[-1])]
         if laptop.name not in self._administrators:
             self._change_administrators(laptop, f"add {laptop.name}")
