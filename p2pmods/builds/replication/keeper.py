@@ -151,6 +151,8 @@ class Keeper:
         self._arrived: set[_File] = set()  # since the last time that nothing was in flight
         self._attempts: dict[_File, _Attempts] = {}
         self._allowance: dict[Demand, float] = {}  # the bytes that may still be fetched for each kind of extra files
+        self._extra_sizes: dict[Need, int] = {}  # of the extra zips that have been here
+        self._has_oversized = False
 
     async def run(self) -> None:
         """Fetch missing files until canceled."""
@@ -317,7 +319,7 @@ class Keeper:
         return self._projects.version, self._extras.used_files.version, self._toolchains(), self._overruled_count
 
     def _is_limited(self) -> bool:
-        return any(size <= 0 for size in self._allowance.values())
+        return self._has_oversized or any(size <= 0 for size in self._allowance.values())
 
     def _state(self) -> object:
         review = self._is_limited() and time.time() // _REVIEW_INTERVAL
@@ -413,9 +415,12 @@ class Keeper:
         missing: dict[_File, _Missing] = {}
         allowance: dict[Demand, float] = {}
         kinds = {Demand.USED: self._extras.used(), Demand.REPOSITORY: self._extras.of_repositories()}
+        sizes = {need: size for need, size in self._extra_sizes.items() if any(need in it for it in kinds.values())}
+        oversized = set[Need]()
         for demand, needs in kinds.items():
             extra = {need: file for need, file in self._inventory.find(needs).items() if need not in kept}
             kept = kept | extra
+            sizes |= {need: file.size for need, file in extra.items() if need.is_zip}
             new = [need for need in needs if need not in kept and not self._inventory.is_refused(need.name)]
             only_linked = self._not_downloaded(demand, (*extra, *new))
             if to_link := only_linked.intersection(new):
@@ -427,12 +432,17 @@ class Keeper:
             if not new:
                 continue
             allowance[demand] = self._budget(demand) - sum(file.size for file in kept.values())
+            # An evicted zip that does not fit would only be evicted again.
+            oversized.update(need for need in new if sizes.get(need, 0) > allowance[demand])
+            new = [need for need in new if need not in oversized]
             if demand is Demand.REPOSITORY:
                 today = self._inventory.downloaded_since(extra, time.time() - _DAY)
                 allowance[demand] = min(allowance[demand], self._limits.max_daily_repository_bytes - today)
             for need in new if allowance[demand] > 0 else ():
                 missing.setdefault(_File(need.key, need.h1), _Missing(False, decisions[need], demand))
         self._allowance = allowance
+        self._extra_sizes = sizes
+        self._has_oversized = bool(oversized)
         return missing
 
     def _missing_infos(self, needs: dict[Need, PrivacyDecision]) -> dict[Need, PrivacyDecision]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -152,6 +153,31 @@ async def test_downloads_for_a_repository_stop_at_the_limit_even_after_a_restart
         await add_project(world, node, module, name=f"later{number}")  # The keeper makes a round for each.
         await wait_until(lambda: has(node, module))  # noqa: B023
     assert [module for module in modules if has(node, module)] == modules[-expected:]
+
+
+async def test_an_evicted_extra_is_fetched_again_only_if_it_fits(world, cluster):
+    world.limits = replace(world.limits, projects=replace(QUICK, max_own_in_flight=1))
+    world.publish(GADGET, noise(200_000))
+    world.publish()
+    ann = await start(cluster, "ann", disk_limit=DiskLimit(3 * len(world.zips[GADGET]) // 2, None))
+    store = ann.node.store
+
+    def evict(module):
+        store.traffic.flush()
+        entry = store.evictable_zip(FileKey(module, FileKind.ZIP))
+        return entry is not None and store.evict(entry, "test") > 0
+
+    for module in (WIDGET, GADGET):
+        await ann.file(module, "zip")
+    await wait_until(lambda: {f"{WIDGET}.zip", f"{GADGET}.zip"} <= announced(ann))
+    [dependency] = publish_many(world, 1, 10)
+    await add_project(world, ann, dependency)  # The keeper sees both zips when it plans this download.
+    await wait_until(lambda: has(ann, dependency))
+    await wait_until(partial(evict, GADGET))
+    for _ in range(2):
+        await wait_until(partial(evict, WIDGET))
+        await wait_until(lambda: has(ann, WIDGET) or has(ann, GADGET))
+        assert not has(ann, GADGET)
 
 
 async def test_projects_come_first_and_used_files_fill_the_rest_in_part(world, cluster):
