@@ -26,6 +26,7 @@ from p2pmods.mesh.discovery.discovery import AddressSources, Discovery
 from p2pmods.mesh.discovery.dns_srv import lookup_srv_peers
 from p2pmods.mesh.discovery.known_peers import KnownPeers
 from p2pmods.mesh.discovery.mdns import Mdns
+from p2pmods.mesh.discovery.redial import RedialRules
 from p2pmods.mesh.membership.address_check import AddressCheck
 from p2pmods.mesh.membership.bans import PeerBans
 from p2pmods.mesh.membership.introductions import Introductions
@@ -395,6 +396,7 @@ def build_discovery(
     dial: Dial,
     needs_no_dial: Callable[[str], bool],
     on_hint: Callable[[str], None],
+    is_alone: Callable[[], bool],
 ) -> DiscoveryParts:
     """Build discovery with its sources of addresses. The `mdns` setting controls DNS SRV lookups too."""
     settings, tag = inputs.settings, inputs.swarm.discovery_tag
@@ -408,7 +410,19 @@ def build_discovery(
             node_id, tag, inputs.context.limits.discovery, on_goodbye=lambda node: discovery.note_goodbye(node)
         )
         sources = replace(sources, hints=mdns.hints, dns_lookup=lookup_srv_peers)
+    policy = inputs.policy
+    redial = RedialRules(
+        is_member=policy.access.is_member,
+        has_departed=policy.access.has_departed,
+        may_probe_widely=lambda: is_alone() and not policy.network.is_metered,
+    )
     discovery: Discovery = Discovery(
-        node_id, dial, sources, needs_no_dial=needs_no_dial, entropy=inputs.entropy, on_hint=on_hint
+        node_id,
+        dial,
+        sources,
+        needs_no_dial=needs_no_dial,
+        entropy=inputs.entropy,
+        on_hint=on_hint,
+        redial=None if policy.is_public else redial,
     )
     return DiscoveryParts(discovery, mdns)

@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from p2pmods.config.policy.marks import Marks
     from p2pmods.config.values.values import Address
     from p2pmods.go.gomod.module import FileKey
+    from p2pmods.mesh.discovery.known_peers import KnownPeer
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.mesh.transfer.relay import RelayJob
     from p2pmods.protocol.directory.messages import ActiveDownload, Provider
@@ -173,6 +174,7 @@ class Mesh:
             dial=self._dial,
             needs_no_dial=self._coordinator.needs_no_dial,
             on_hint=self._on_mdns_hint,
+            is_alone=lambda: not self.links.linked(),
         )
         self._discovery, self._mdns = discovery.discovery, discovery.mdns
 
@@ -224,7 +226,11 @@ class Mesh:
 
     def rediscover(self) -> None:
         """Dial all known addresses again, without waiting for their backoff."""
-        self._discovery.on_network_changed(self.local_addresses)
+        self._discovery.retry_all(self.local_addresses)
+
+    def known_peers(self) -> list[KnownPeer]:
+        """Return the members that this node has met and their addresses, newest first."""
+        return self._discovery.known_peers()
 
     def add_addresses(self, addresses: Iterable[Address]) -> None:
         """Keep dialing these addresses, which the team's document lists."""
@@ -310,6 +316,7 @@ class Mesh:
 
     def _on_unlinked(self, node: str) -> None:
         self.teammates.on_unlinked(node)
+        self._discovery.on_unlinked(node)
         self._coordinator.on_unlinked(node, now=trio.current_time())
         self.directory.wake()
         self.roles.wake()
@@ -406,8 +413,22 @@ class Mesh:
     def _on_interfaces_changed(self) -> None:
         """Handle a change of interfaces or addresses. Ignore it if those that the mesh uses are unchanged."""
         before, flags = self.local_addresses, self._read_local_addresses()
-        if self.local_addresses != before:
-            self._rejoin(flags, lambda local_host: self.local_addresses.is_interface_unchanged(local_host, before))
+        if self.local_addresses == before:
+            return
+        keep = partial(self.local_addresses.still_has, before=before)
+        if not self.local_addresses.is_on_same_networks(before):
+            self._rejoin(flags, keep)
+            return
+        self.links.reset("its local address was removed", keep=keep)
+        removed = set(before.team_endpoints).difference(self.local_addresses.team_endpoints)
+        is_still_reachable = removed.isdisjoint(self.records.record.record.endpoints[:1])
+        if is_still_reachable and self.local_addresses.vpn_addresses == before.vpn_addresses:
+            self.roles.machine.set_endpoints(self.local_addresses.endpoints, now=trio.current_time())
+        else:
+            self._publish_addresses(flags)
+        self.roles.wake()
+        if self._mdns is not None:
+            self._mdns.on_network_changed(self.local_addresses)
 
     def _rejoin(self, flags: int, keep: Callable[[str], bool]) -> None:
         """Rejoin the swarm with new addresses. Close every link unless `keep(its local address)` is true."""

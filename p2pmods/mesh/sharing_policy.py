@@ -64,13 +64,18 @@ class PeerRights:
 
     is_welcome: Callable[[str], bool]
     is_member: Callable[[str], bool]
+    has_departed: Callable[[str], bool]  # whether a node is known to have left or to be revoked
     may_sign: Callable[[str], bool]
     trial: Trial | None
 
 
 # The access to a swarm that has no administrator.
 OPEN_ACCESS: Final = PeerRights(
-    is_welcome=lambda _: True, is_member=lambda _: True, may_sign=lambda _: True, trial=None
+    is_welcome=lambda _: True,
+    is_member=lambda _: True,
+    has_departed=lambda _: False,
+    may_sign=lambda _: True,
+    trial=None,
 )
 
 

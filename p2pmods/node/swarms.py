@@ -48,7 +48,7 @@ from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.mesh.all_meshes import AllSumdbPeers, directories
 from p2pmods.mesh.discovery.bind_peer_port import PORT_FILE, open_sockets, save_port
 from p2pmods.mesh.discovery.interfaces import LocalAddresses, read_local_addresses
-from p2pmods.mesh.discovery.known_peers import KnownPeer, KnownPeers, save_or_log
+from p2pmods.mesh.discovery.known_peers import KnownPeers, save_or_log
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.membership.machine_names import own_name
 from p2pmods.mesh.report import swarm_report
@@ -613,10 +613,9 @@ class Swarms:
         config, ports = self._mesh_config(swarm)
         old = self._predecessor(swarm)
         sockets = None
-        if old is not None and swarm.team_id and (team := self.team(swarm.name)) is not None:
+        if old is not None and swarm.team_id:
             # Members with the previous secret get the new one when they are dialed.
-            known = (KnownPeer(node, item.endpoints) for node, item in self.rotation.roster(team).members.items())
-            save_or_log(KnownPeers(config.data, swarm_identity(swarm).discovery_tag), known)
+            save_or_log(KnownPeers(config.data, swarm_identity(swarm).discovery_tag), old.known_peers())
         if old is not None:
             with suppress(OSError):  # a mesh that is restarting has closed its sockets
                 sockets = old.sockets.duplicate()

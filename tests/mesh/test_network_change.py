@@ -47,7 +47,7 @@ async def test_starting_container_closes_no_links(pair: HostilePair, monkeypatch
     assert pair.mesh._coordinator.claims.cold_start.warmed_up_at() == settled
 
 
-async def test_only_links_of_changed_interfaces_close(pair: HostilePair, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_only_links_of_removed_addresses_close(pair: HostilePair, monkeypatch: pytest.MonkeyPatch) -> None:
     await set_interfaces(pair, monkeypatch, LO)
     home = pair.mesh.local_addresses.best
     await pair.eve.links.dial(home, deadline=trio.current_time() + 5)
@@ -55,15 +55,27 @@ async def test_only_links_of_changed_interfaces_close(pair: HostilePair, monkeyp
     await set_interfaces(pair, monkeypatch, LO, WIFI)
     assert is_linked(pair)
     assert pair.mesh.records.record.record.endpoints != record.record.endpoints
-    await set_interfaces(pair, monkeypatch, interface("lo", InterfaceKind.LOOPBACK, "127.0.0.1/8", "127.0.0.9/8"))
-    assert not is_linked(pair)
+    link = pair.mesh.links.table.find(pair.eve.node_id)
+    await set_interfaces(pair, monkeypatch, interface("lo", InterfaceKind.LOOPBACK, "127.0.0.9/8"))
+    assert not link.is_usable
+
+
+async def test_temporary_address_interrupts_nothing(pair: HostilePair, monkeypatch: pytest.MonkeyPatch) -> None:
+    addresses = "127.0.0.1/8", "fd00::5/64"
+    await set_interfaces(pair, monkeypatch, interface("wlan0", InterfaceKind.WIFI, *addresses))
+    await pair.eve.links.dial(pair.mesh.local_addresses.best, deadline=trio.current_time() + 5)
+    links, restarts = list(pair.mesh.links.table), []
+    monkeypatch.setattr(pair.mesh.zip_claims, "on_network_changed", lambda was_alone: restarts.append(was_alone))
+    await set_interfaces(pair, monkeypatch, interface("wlan0", InterfaceKind.WIFI, *addresses, "fd00::6/64"))
+    assert any(link.is_usable for link in links)
+    assert restarts == []
+    assert "fd00::6" in [endpoint.host for endpoint in pair.mesh.records.record.record.endpoints]
 
 
 async def test_sleep_closes_all_links(pair: HostilePair, monkeypatch: pytest.MonkeyPatch) -> None:
     await set_interfaces(pair, monkeypatch, LO)
     await pair.eve.links.dial(pair.mesh.local_addresses.best, deadline=trio.current_time() + 5)
     pair.mesh._on_resume()
-    await trio.testing.wait_all_tasks_blocked(0.01)
     assert not is_linked(pair)
 
 

@@ -31,12 +31,13 @@ UNRESPONSIVE_THRESHOLD: Final = 3  # consecutive failures after which an address
 # Failures after which an address is dropped, unless it was configured. The retry delay has reached its maximum by
 # then.
 MAX_TRIES: Final = 8
+MAX_REMEMBERED_TRIES: Final = 2  # the same for a remembered address, which `redial.py` keeps probing
 RECHECK_DELAY: Final = 10.0  # seconds until an address that needs no dial now is considered again
 # Seconds for which an mDNS hint stays valid once the node has enough links. Nodes that are still running are
 # announced more often than that.
 HINT_TTL: Final = 60.0
 MAX_PER_HOST: Final = 32  # ports on one host, so that hints cannot turn this node into a port scanner
-# addresses of one node
+# addresses of one node from one source
 MAX_PER_NODE: Final = 8
 
 
@@ -179,8 +180,11 @@ class Candidates:
             return
         # Each node at an address has its own entry, so that a false hint cannot replace a true one.
         key = DialAttempt(address, None if source is AddressSource.CONFIGURED else node_id)
-        if key in self._entries:
-            self._entries[key].source, self._entries[key].announced_at = min(self._entries[key].source, source), now
+        if (entry := self._entries.get(key)) is not None:
+            entry.source = min(entry.source, source)
+            entry.announced_at = now
+            if source is not AddressSource.CONFIGURED:  # The node may have returned during a long backoff.
+                entry.due = min(entry.due, now + RECHECK_DELAY)
         elif self._evict_to_fit(address.host, source, node_id):
             self._count += 1
             # Remembered addresses arrive newest first. The others are shuffled, so that nodes do not all dial the
@@ -190,9 +194,13 @@ class Candidates:
                 address, source, node_id, self._is_on_local_subnet(address.host), order, now, now
             )
 
-    def remove(self, address: Address) -> None:
-        """Forget a configured address, because its host name no longer resolves to it."""
-        self._entries.pop(DialAttempt(address, None), None)
+    def remove(self, address: Address, expect: str | None = None) -> None:
+        """Forget an address of the node `expect`, or else a configured address."""
+        self._entries.pop(DialAttempt(address, expect), None)
+
+    def forget_hints(self) -> None:
+        """Keep only the configured addresses. On another network, the others would lead to strangers."""
+        self._entries = {key: e for key, e in self._entries.items() if e.source is AddressSource.CONFIGURED}
 
     def _evict_to_fit(self, host: str, source: AddressSource, node_id: str | None) -> bool:
         """Return whether the quotas allow another address, dropping a failing one of the same source if necessary."""
@@ -201,7 +209,7 @@ class Candidates:
         others = [entry for entry in self._entries.values() if entry.source is not AddressSource.CONFIGURED]
         if Counter(entry.address.host for entry in others)[host] >= MAX_PER_HOST:
             return False
-        if sum(entry.node_id == node_id for entry in others) >= MAX_PER_NODE:
+        if sum(entry.node_id == node_id and entry.source is source for entry in others) >= MAX_PER_NODE:
             return False
         if self._count_from(source) < _QUOTAS[source]:
             return True
@@ -284,7 +292,8 @@ class Candidates:
             return
         entry.dialing_since = None
         entry.failures += 1
-        if entry.source is not AddressSource.CONFIGURED and entry.failures >= MAX_TRIES:
+        max_tries = MAX_REMEMBERED_TRIES if entry.source is AddressSource.REMEMBERED else MAX_TRIES
+        if entry.source is not AddressSource.CONFIGURED and entry.failures >= max_tries:
             del self._entries[attempt]
             return
         pause = min(MAX_RETRY_DELAY, FIRST_RETRY_DELAY * 2 ** min(entry.failures - 1, 10))

@@ -7,6 +7,7 @@ resolved regularly, and each of its addresses is a candidate of its own.
 
 from __future__ import annotations
 
+import math
 import socket
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol
@@ -17,10 +18,10 @@ import trio
 from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.errors import P2pmodsError, PeerError
 from p2pmods.base.util.addresses import parse_ip
-from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.values.values import PEER_PORT, TEAM_PORT, Address
 from p2pmods.mesh.discovery.candidates import AddressSource, Candidates, DialAttempt
-from p2pmods.mesh.discovery.known_peers import MAX_MEMBERS, KnownPeer, KnownPeers, save_or_log
+from p2pmods.mesh.discovery.known_peers import KnownAddress, KnownPeer, KnownPeers, MemberAddresses, save_or_log
+from p2pmods.mesh.discovery.redial import Redialer, RedialRules
 from p2pmods.mesh.links.connection import OtherSecret
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.sources.upstream.net.dial import interleaved
@@ -40,6 +41,7 @@ MAX_RESOLVE_INTERVAL: Final = 30.0  # seconds
 # IP addresses of one host name that are dialed. Every node picks the same ones, and meets the other nodes there.
 MAX_RESOLVED: Final = 16
 MAX_ADDED_ADDRESSES: Final = 64  # addresses that a team's document can add while the node runs
+MAX_RECALLED: Final = 16  # remembered addresses that are dialed at the start and after a network change
 WARNING_DELAY: Final = 2.0  # seconds after the start; machines that are switched on together need a moment
 MIN_SAVE_INTERVAL: Final = 1.0  # seconds between the first two saves of known peers; doubles after each save
 # seconds
@@ -73,7 +75,7 @@ class AddressSources:
 class DiscoveryStatistics:
     """A snapshot of discovery.
 
-    `candidates` counts the known addresses, `met` the members seen since the start (at most 128), and `failures` the
+    `candidates` counts the known addresses, `met` the members whose addresses are remembered, and `failures` the
     failed dials. `unreachable` lists the configured addresses whose last dial failed, with the reason.
     `unresponsive_count` is described in `Candidates`. Only tests read the first three fields.
     """
@@ -89,6 +91,7 @@ class Discovery:
     """Dials candidate addresses, and saves the members that it meets for the next start.
 
     Nodes for which `needs_no_dial` is true are skipped. `on_hint` is called with each node that mDNS announces.
+    With `redial`, which is for teams, it never stops looking for the members that it has met.
     """
 
     def __init__(
@@ -100,6 +103,7 @@ class Discovery:
         needs_no_dial: Callable[[str], bool],
         entropy: Entropy,
         on_hint: Callable[[str], None] = lambda _node: None,
+        redial: RedialRules | None = None,
     ) -> None:
         self._on_hint = on_hint
         self._node_id = node_id
@@ -112,9 +116,10 @@ class Discovery:
         )
         self._wake = trio.Event()
         self._network_changed = trio.Event()
-        remembered = sources.remembered.read() if sources.remembered else ()
-        self._remembered = {member.node_id: member for member in remembered}
-        self._met: BoundedDict[str, tuple[Endpoint, ...]] = BoundedDict(MAX_MEMBERS)  # oldest first
+        self._known = MemberAddresses(sources.remembered.read() if sources.remembered else ())
+        self._is_member: Callable[[str], bool] = redial.is_member if redial else lambda _node: True
+        self._has_departed: Callable[[str], bool] = redial.has_departed if redial else lambda _node: False
+        self._redialer = Redialer(redial, self._worth_probing, self._recall) if redial else None
         self._is_saved = True
         self._unsaved = trio.Event()
         self._failures = 0
@@ -130,7 +135,7 @@ class Discovery:
         candidates = self._candidates
         unreachable = tuple(item for item in self._unreachable.items() if not self._is_connected(item[0]))
         return DiscoveryStatistics(
-            len(candidates), len(self._met), self._failures, unreachable, candidates.unresponsive_count
+            len(candidates), len(self._known), self._failures, unreachable, candidates.unresponsive_count
         )
 
     def _is_connected(self, address: Address) -> bool:
@@ -142,23 +147,29 @@ class Discovery:
         ports = usual_ports if address.port in usual_ports else (address.port,)
         resolved = [item for port in ports for item in self._resolved.get(Address(address.host, port), ())]
         addresses = {(item.host, item.port) for item in resolved}
-        nodes = (
-            node
-            for node, endpoints in self._met.items()
-            if any((endpoint.host, endpoint.port) in addresses for endpoint in endpoints)
-        )
-        return any(map(self._candidates.leads_to_member, resolved)) or any(map(self._needs_no_dial, nodes))
+        is_occupied = not addresses.isdisjoint(self._known.occupied(self._needs_no_dial))
+        return is_occupied or any(map(self._candidates.leads_to_member, resolved))
 
     def _is_on_local_subnet(self, host: str) -> bool:
         return self._local_addresses is not None and self._local_addresses.is_on_local_subnet(host)
 
     def on_network_changed(self, local_addresses: LocalAddresses) -> None:
-        """Adopt this node's new addresses, and retry every candidate. Call this after a resume from sleep too."""
+        """Adopt this node's new addresses, and start over. Call this after a resume from sleep too."""
+        self._candidates.forget_hints()
+        self.retry_all(local_addresses)
+
+    def retry_all(self, local_addresses: LocalAddresses) -> None:
+        """Dial every candidate and the likeliest remembered addresses, without waiting for their backoff."""
         self._local_addresses = local_addresses
         own = frozenset(Address(host, local_addresses.port) for host in local_addresses.announced)
         now = trio.current_time()
         self._candidates.on_network_changed(own, now=now)
-        self._add_permanent(now)
+        for address in self._configured_addresses():
+            self._candidates.add(address, AddressSource.CONFIGURED, None, now=now)
+        for known in self._absent()[:MAX_RECALLED]:
+            self._recall(known)
+        if self._redialer is not None:
+            self._redialer.on_network_changed(local_addresses)
         self._wake.set()
         self._network_changed.set()
         self._network_changed = trio.Event()
@@ -178,14 +189,27 @@ class Discovery:
         self._candidates.effort = effort
         self._wake.set()
 
-    def _add_permanent(self, now: float) -> None:
-        """Add the configured and remembered addresses again, because failures may have dropped them."""
-        for address in self._configured_addresses():
-            self._candidates.add(address, AddressSource.CONFIGURED, None, now=now)
-        for member in self._remembered.values():
-            for endpoint in member.endpoints:
-                address = Address(endpoint.host, endpoint.port)
-                self._candidates.add(address, AddressSource.REMEMBERED, member.node_id, now=now)
+    def _absent(self) -> list[KnownAddress]:
+        """Return the addresses of the members to look for, except those that another node is known to have now."""
+        own = self._local_addresses
+        assert own is not None
+        occupied = self._known.occupied(self._needs_no_dial)
+        occupied.update((endpoint.host, endpoint.port) for endpoint in own.team_endpoints)
+        addresses = self._known.likeliest(lambda node: not (self._needs_no_dial(node) or self._has_departed(node)))
+        return [known for known in addresses if (known.endpoint.host, known.endpoint.port) not in occupied]
+
+    def _worth_probing(self) -> list[KnownAddress]:
+        """Return no addresses in a large cluster in which this node would not dial them."""
+        return [] if self._candidates.effort.dial_interval == math.inf else self._absent()
+
+    def _recall(self, known: KnownAddress) -> None:
+        address = Address(known.endpoint.host, known.endpoint.port)
+        self._candidates.add(address, AddressSource.REMEMBERED, known.node_id, now=trio.current_time())
+        self._wake.set()
+
+    def known_peers(self) -> list[KnownPeer]:
+        """Return the remembered members, newest first."""
+        return self._known.members()
 
     def _configured_addresses(self) -> list[Address]:
         return [address for resolved in self._resolved.values() for address in resolved]
@@ -195,11 +219,15 @@ class Discovery:
         if node_id == self._node_id:
             return
         self._candidates.note_reachable(node_id)
-        before = self._met.get(node_id, ())
-        self._met[node_id] = tuple(endpoints) or before
-        if self._met[node_id] != before:
-            self._is_saved = False
+        self._is_saved = False  # A mere change of order waits for the next save, so an idle node writes nothing.
+        if self._is_member(node_id) and self._known.met(node_id, endpoints):
             self._unsaved.set()
+
+    def on_unlinked(self, node_id: str) -> None:
+        """Record that the last link to `node_id` has ended."""
+        self._known.met(node_id)
+        if self._redialer is not None:
+            self._redialer.on_unlinked(node_id)
 
     async def run(self, local_addresses: LocalAddresses) -> None:
         """Discover and dial peers until canceled, then save the known peers."""
@@ -211,6 +239,8 @@ class Discovery:
                     nursery.start_soon(self._receive_hints, self._sources.hints)
                 if self._sources.dns_lookup is not None:
                     nursery.start_soon(self._query_dns, self._sources.dns_lookup)
+                if self._redialer is not None:
+                    nursery.start_soon(self._redialer.run)
                 await self._dial_all(nursery)
         finally:
             self._save()
@@ -268,7 +298,10 @@ class Discovery:
                     nursery.start_soon(self._resolve_regularly, peer)
             attempt = self._candidates.next_attempt(now=trio.current_time())
             if attempt is not None:
-                nursery.start_soon(self._try, attempt)
+                if attempt.expect is not None and self._has_departed(attempt.expect):
+                    self._candidates.remove(attempt.address, attempt.expect)
+                else:
+                    nursery.start_soon(self._try, attempt)
                 continue
             self._wake = trio.Event()
             with trio.move_on_at(self._candidates.next_time()):
@@ -336,12 +369,9 @@ class Discovery:
             pause = min(pause * 2, MAX_SAVE_INTERVAL)
 
     def _save(self) -> None:
-        """Save the peers met in this run, newest first, followed by those from earlier runs."""
         if self._is_saved or self._sources.remembered is None:
             return
-        met = [KnownPeer(node_id, endpoints) for node_id, endpoints in reversed(self._met.items()) if endpoints]
-        others = [member for node_id, member in self._remembered.items() if node_id not in self._met]
-        self._is_saved = save_or_log(self._sources.remembered, [*met, *others])
+        self._is_saved = save_or_log(self._sources.remembered, self.known_peers())
         self._unsaved = trio.Event()
 
 

@@ -94,7 +94,7 @@ _NAME_PATTERNS: Final = (
     ),
     (r".*\b(openvpn|pangp|globalprotect|juniper|sonicwall)\b.*", InterfaceKind.VPN),
     (r"(veth|cali|cni|flannel|lxc|vnet|vmenet|vmnet|azv|nodelocaldns|kube-)[0-9a-z._-]*", InterfaceKind.CONTAINER),
-    (r"(docker|virbr|lxdbr|br-|bridge|podman|vboxnet)[0-9a-z._-]*", InterfaceKind.BRIDGE),
+    (r"(docker|virbr|lxdbr|br-|bridge|podman|vboxnet|vnic)[0-9a-z._-]*", InterfaceKind.BRIDGE),
     (r".*\b(hyper-v virtual ethernet|virtualbox|vmware virtual|vmnet[0-9]*)\b.*", InterfaceKind.BRIDGE),
     (r"(awdl|llw|anpi|ap|p2p|dummy|ifb|sit|ip6tnl|ip_vti)[0-9]*", InterfaceKind.VIRTUAL),
     (r".*\b(wi-fi direct|bluetooth|teredo|isatap|6to4)\b.*", InterfaceKind.VIRTUAL),
@@ -160,12 +160,23 @@ def _kind_without_devtype(root: Path, directory: Path, flags: int) -> InterfaceK
     if (directory / "device").exists():
         return InterfaceKind.WIRED
     if _read_number(directory / "iflink") == _read_number(directory / "ifindex"):
-        return InterfaceKind.WIRED
+        return _kind_of_software_adapter(root, directory.name)
     # This is one end of a veth pair. It leads to a container if it is in a bridge or the machine has hardware
     # interfaces. In a network namespace without hardware, it is the uplink.
     if (directory / "master").exists() or _has_hardware(root):
         return InterfaceKind.CONTAINER
     return InterfaceKind.WIRED
+
+
+def _kind_of_software_adapter(root: Path, name: str) -> InterfaceKind:
+    """Return the kind of an Ethernet interface that has neither hardware nor another end.
+
+    An unknown one may lead to the LAN, as an Open vSwitch port does, so it is used, but after any real adapter.
+    """
+    if name.startswith(("vboxnet", "vmnet", "vnic")):
+        return kind_by_name(name)
+    has_wifi = any(_devtype(directory) == "wlan" for directory in root.iterdir())
+    return InterfaceKind.LAN if has_wifi or _has_hardware(root) else InterfaceKind.WIRED
 
 
 def _has_hardware(root: Path) -> bool:
@@ -204,7 +215,7 @@ IPInterface = ipaddress.IPv4Interface | ipaddress.IPv6Interface
 MAX_INTERFACES: Final = 256  # A container host may have thousands, which the mesh does not use.
 _SYSFS: Final = Path("/sys/class/net")
 
-_PREFERENCE: Final = (InterfaceKind.WIRED, InterfaceKind.LAN, InterfaceKind.WIFI)
+_PREFERENCE: Final = (InterfaceKind.WIRED, InterfaceKind.WIFI, InterfaceKind.LAN)
 
 
 @dataclass(frozen=True, slots=True)
@@ -262,14 +273,27 @@ class LocalAddresses:
             return False
         return address.is_link_local or any(address in subnet for subnet in self.subnets)
 
-    def is_interface_unchanged(self, host: str, before: LocalAddresses) -> bool:
-        """Return whether the interface with the address `host` (scope allowed) is unchanged since `before`."""
-        interface = self._find_interface(host)
-        return interface is not None and interface == before._find_interface(host)
+    def still_has(self, host: str, before: LocalAddresses) -> bool:
+        """Return whether connections from the local address `host` (scope allowed) outlast `before`."""
+        index = self._interface_index(host)
+        return index is not None and before._interface_index(host) in (index, None)
 
-    def _find_interface(self, host: str) -> Interface | None:
+    def _interface_index(self, host: str) -> int | None:
         bare = host.partition("%")[0]
-        return next((i for i in self.interfaces if any(str(ip.ip) == bare for ip in i.addresses)), None)
+        return next((i.index for i in self.interfaces if any(str(ip.ip) == bare for ip in i.addresses)), None)
+
+    def is_on_same_networks(self, before: LocalAddresses) -> bool:
+        """Return whether only IPv6 addresses within the same prefixes have changed, as temporary ones do daily."""
+        return self.kinds == before.kinds and self._attachments() == before._attachments()
+
+    def _attachments(self) -> set[tuple[int, IPInterface | IPNetwork]]:
+        # Windows reports a temporary address with a prefix length of 128.
+        return {
+            (interface.index, ip if ip.version == 4 else ipaddress.IPv6Network((int(ip), 64), strict=False))
+            for interface in self.interfaces
+            if interface.is_used or interface.kind is InterfaceKind.VPN
+            for ip in interface.addresses
+        }
 
     def is_local_or_internal(self, host: str) -> bool:
         """Return whether `host` is on a local subnet or any private network, and so is not on the internet."""
@@ -322,6 +346,7 @@ def select_addresses(interfaces: Iterable[Interface], listen_host: str, port: in
         selected = [(i, [ip for ip in i.addresses if ip.ip == listening]) for i in interfaces]
         tunnels = []
     addresses = [ip for _, ips in selected for ip in ips]
+    addresses.sort(key=lambda ip: ip.is_link_local)  # An adapter that got no DHCP lease rarely leads to anyone.
     hosts = [str(ip.ip) for ip in addresses if _can_be_dialed(ip.ip)][:MAX_ENDPOINTS]
     return LocalAddresses(
         endpoints=tuple(Endpoint(host, port) for host in hosts),

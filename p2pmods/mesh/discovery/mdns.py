@@ -212,6 +212,7 @@ class MdnsSession:
                     break
                 for family, instance in instances.items():
                     await browsers[family].async_cancel()
+                    _clear_cache(instance.zeroconf)
                     await instance.async_update_interfaces(groups[family])
                     if is_announced:
                         await instance.async_update_service(self._info())
@@ -232,6 +233,7 @@ class MdnsSession:
             except TimeoutError:
                 for instance in instances:
                     self._resolve_again(instance.zeroconf)
+                    _announce_again(instance.zeroconf)
         self._woken.clear()
 
     async def _register(self, instances: Iterable[AsyncZeroconf], *, is_announced: bool) -> bool:
@@ -309,6 +311,18 @@ class MdnsSession:
         cached = [name for name in zeroconf.cache.names() if parse_instance_name(name)]
         for name in random.sample(cached, min(len(cached), self._limits.max_rechecks)):
             self._resolve(zeroconf, name)
+
+
+def _clear_cache(zeroconf: Zeroconf) -> None:
+    """Forget the previous network's announcements, whose addresses would be dialed on this one."""
+    cache = zeroconf.cache
+    cache.async_remove_records([record for name in cache.names() for record in cache.entries_with_name(name)])
+
+
+def _announce_again(zeroconf: Zeroconf) -> None:
+    """Repeat the announcement, if there is one. A network can start to work without any change of addresses."""
+    for info in zeroconf.registry.async_get_service_infos():
+        zeroconf.async_send(zeroconf.generate_service_broadcast(info, None))
 
 
 def _socket_groups(local_addresses: LocalAddresses) -> dict[str, list[str]]:

@@ -97,6 +97,7 @@ class AdministeredTeams:
         return PeerRights(
             is_welcome=lambda node: document.current.may_link(node, secret, document.jobs.get(node)),
             is_member=lambda node: node in document.current.members,
+            has_departed=lambda node: node in document.current.seats and node not in document.current.members,
             may_sign=lambda node: document.current.may_sign(node),
             trial=Trial(lambda node: document.current.may_claim(node, secret), GetEntries, run_trial),
         )

@@ -156,6 +156,14 @@ class Roles:
         self.record = self._membership.set_own_record(endpoints, flags | SERVES_LEAVES, now=now)
         self._update_view(now)
 
+    def set_endpoints(self, endpoints: tuple[Endpoint, ...], *, now: float) -> None:
+        """Publish other addresses on the same network. A director keeps the one at which it was dialed back."""
+        own = self.record.record
+        reached = own.endpoints[:1] if self.is_director else ()
+        endpoints = tuple(dict.fromkeys([*reached, *endpoints]))[:MAX_ENDPOINTS]
+        self.record = self._membership.set_own_record(endpoints, own.flags, now=now)
+        self._update_view(now)
+
     def set_flags(self, flags: int, *, among: int, now: float) -> None:
         """Set the record's `flags` and clear the other bits of `among`. None of them may affect the node's role."""
         old = self.record.record.flags

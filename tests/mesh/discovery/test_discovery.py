@@ -126,8 +126,8 @@ async def test_resolver_timeout_is_a_failure(autojump_clock: trio.testing.MockCl
 async def test_statistics_of_met_members_are_bounded(autojump_clock: trio.testing.MockClock) -> None:
     discovery = Network({}).discovery(AddressSources())
     for n in range(1000):
-        discovery.met(node(str(n)))
-    assert discovery.statistics().met == 128
+        discovery.met(node(str(n)), [Endpoint("10.0.0.2", 4000)])
+    assert discovery.statistics().met == 512
 
 
 async def test_late_peer_is_found(autojump_clock: trio.testing.MockClock) -> None:

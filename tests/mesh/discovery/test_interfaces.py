@@ -95,18 +95,35 @@ def test_container_interfaces_do_not_change_local_addresses() -> None:
     assert select_addresses([LO, ETH, VPN], "", 4000) != select_addresses([LO, ETH], "", 4000)
 
 
-def test_is_interface_unchanged() -> None:
+def test_connections_last_as_long_as_their_own_address() -> None:
     before = select_addresses([LO, ETH, WIFI], "", 4000)
-    without_scopes = interface("eth0", InterfaceKind.WIRED, "192.168.1.5/24", "fd00::5/64")
-    now = select_addresses([LO, without_scopes, WIFI, VPN], "", 4000)
-    assert now.is_interface_unchanged("192.168.2.5", before)
-    assert now.is_interface_unchanged("::1", before)
-    # The interface has changed, for example by going down and up again.
-    assert not now.is_interface_unchanged("192.168.1.5", before)
-    assert not now.is_interface_unchanged("10.8.0.2", before)
-    assert not now.is_interface_unchanged("fe80::5%eth0", before)
-    assert not now.is_interface_unchanged("", before)
-    assert before.is_interface_unchanged("fe80::5%eth0", before)
+    now = select_addresses([LO, interface("eth0", InterfaceKind.WIRED, "192.168.1.5/24", "fd00::6/64")], "", 4000)
+    assert now.still_has("192.168.1.5", before)
+    assert now.still_has("fd00::6", before)  # A link can open before the node notices its address.
+    assert before.still_has("fe80::5%eth0", before)
+    for host in ("192.168.2.5", "fd00::5", "fe80::5%eth0", ""):
+        assert not now.still_has(host, before)
+
+
+@pytest.mark.parametrize(
+    ("addresses", "is_same"),
+    [
+        ("10.0.0.5/24 fd00::5/64 fd00::6/128", True),
+        ("10.0.0.5/24 fd00::6/64", True),
+        ("10.0.0.5/24 fd01::5/64", False),
+        ("10.0.0.6/24 fd00::5/64", False),
+    ],
+)
+def test_temporary_address_is_no_change_of_network(addresses: str, is_same: bool) -> None:
+    before = select_addresses([interface("wlan0", InterfaceKind.WIFI, "10.0.0.5/24", "fd00::5/64")], "", 4000)
+    now = select_addresses([interface("wlan0", InterfaceKind.WIFI, *addresses.split())], "", 4000)
+    assert now.is_on_same_networks(before) == is_same
+
+
+@pytest.mark.parametrize(("kind", "host"), [(InterfaceKind.LAN, "10.9.0.1"), (InterfaceKind.WIRED, "169.254.3.4")])
+def test_doubtful_adapter_is_used_after_wifi(kind: InterfaceKind, host: str) -> None:
+    found = select_addresses([interface("x0", kind, f"{host}/16"), WIFI], "", 4000)
+    assert (found.announced[0], found.announced[-1]) == ("192.168.2.5", host)
 
 
 def test_this_machine_has_a_loopback_interface() -> None:
