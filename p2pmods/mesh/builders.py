@@ -392,11 +392,11 @@ class DiscoveryParts:
 def build_discovery(
     inputs: MeshInputs,
     node_id: str,
+    links: Links,
     *,
     dial: Dial,
     needs_no_dial: Callable[[str], bool],
     on_hint: Callable[[str], None],
-    is_alone: Callable[[], bool],
 ) -> DiscoveryParts:
     """Build discovery with its sources of addresses. The `mdns` setting controls DNS SRV lookups too."""
     settings, tag = inputs.settings, inputs.swarm.discovery_tag
@@ -414,7 +414,8 @@ def build_discovery(
     redial = RedialRules(
         is_member=policy.access.is_member,
         has_departed=policy.access.has_departed,
-        may_probe_widely=lambda: is_alone() and not policy.network.is_metered,
+        link_host=links.host,
+        may_probe_widely=lambda: not links.linked() and not policy.network.is_metered,
     )
     discovery: Discovery = Discovery(
         node_id,

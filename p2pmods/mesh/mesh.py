@@ -171,10 +171,10 @@ class Mesh:
         discovery = build_discovery(
             inputs,
             self.node_id,
+            self.links,
             dial=self._dial,
             needs_no_dial=self._coordinator.needs_no_dial,
             on_hint=self._on_mdns_hint,
-            is_alone=lambda: not self.links.linked(),
         )
         self._discovery, self._mdns = discovery.discovery, discovery.mdns
 

@@ -119,6 +119,7 @@ class Discovery:
         self._known = MemberAddresses(sources.remembered.read() if sources.remembered else ())
         self._is_member: Callable[[str], bool] = redial.is_member if redial else lambda _node: True
         self._has_departed: Callable[[str], bool] = redial.has_departed if redial else lambda _node: False
+        self._link_host: Callable[[str], str | None] = redial.link_host if redial else lambda _node: None
         self._redialer = Redialer(redial, self._worth_probing, self._recall) if redial else None
         self._is_saved = True
         self._unsaved = trio.Event()
@@ -147,7 +148,7 @@ class Discovery:
         ports = usual_ports if address.port in usual_ports else (address.port,)
         resolved = [item for port in ports for item in self._resolved.get(Address(address.host, port), ())]
         addresses = {(item.host, item.port) for item in resolved}
-        is_occupied = not addresses.isdisjoint(self._known.occupied(self._needs_no_dial))
+        is_occupied = not addresses.isdisjoint(self._known.occupied(lambda node, _host: self._needs_no_dial(node)))
         return is_occupied or any(map(self._candidates.leads_to_member, resolved))
 
     def _is_on_local_subnet(self, host: str) -> bool:
@@ -193,10 +194,14 @@ class Discovery:
         """Return the addresses of the members to look for, except those that another node is known to have now."""
         own = self._local_addresses
         assert own is not None
-        occupied = self._known.occupied(self._needs_no_dial)
+        occupied = self._known.occupied(self._is_at)
         occupied.update((endpoint.host, endpoint.port) for endpoint in own.team_endpoints)
         addresses = self._known.likeliest(lambda node: not (self._needs_no_dial(node) or self._has_departed(node)))
         return [known for known in addresses if (known.endpoint.host, known.endpoint.port) not in occupied]
+
+    def _is_at(self, node_id: str, host: str) -> bool:
+        """Return whether a member is online, unless its link shows that it has moved away from `host`."""
+        return self._needs_no_dial(node_id) and self._link_host(node_id) in (host, None)
 
     def _worth_probing(self) -> list[KnownAddress]:
         """Return no addresses in a large cluster in which this node would not dial them."""

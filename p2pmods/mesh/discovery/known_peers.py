@@ -69,11 +69,9 @@ class MemberAddresses:
         """Return the members, newest first."""
         return [KnownPeer(node_id, endpoints) for node_id, endpoints in reversed(self._endpoints.items())]
 
-    def occupied(self, is_present: Callable[[str], bool]) -> set[tuple[str, int]]:
-        """Return the newest host and port of each member that is present."""
-        return {
-            (newest.host, newest.port) for node_id, (newest, *_) in self._endpoints.items() if is_present(node_id)
-        }
+    def occupied(self, is_at: Callable[[str, str], bool]) -> set[tuple[str, int]]:
+        """Return the newest host and port of each member for which `is_at(member, host)` is true."""
+        return {(last.host, last.port) for node, (last, *_) in self._endpoints.items() if is_at(node, last.host)}
 
     def likeliest(self, is_wanted: Callable[[str], bool]) -> list[KnownAddress]:
         """Return the wanted members' addresses. A recent member's second one precedes a long absent one's first."""

@@ -62,6 +62,7 @@ class RedialRules:
 
     is_member: Callable[[str], bool]  # false for a CI job, which never returns
     has_departed: Callable[[str], bool]  # whether a node was revoked or has left
+    link_host: Callable[[str], str | None]  # the remote address of the link to a node, if there is one
     may_probe_widely: Callable[[], bool]
     probe: Callable[[Endpoint], Awaitable[bool]] = accepts_connections
     source_host: Callable[[Endpoint], str] = source_host

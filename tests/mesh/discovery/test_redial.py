@@ -33,6 +33,7 @@ class Laptop:
         rules = RedialRules(
             is_member=lambda peer: peer != JOB,
             has_departed=lambda peer: peer == EVE,
+            link_host=lambda peer: next((host for host, found in self.online.items() if found == peer), None),
             may_probe_widely=lambda: not self.linked,
             probe=self._probe,
             source_host=lambda _endpoint: "100.64.0.9",
@@ -128,6 +129,19 @@ async def test_node_with_a_link_does_not_probe_everyone_behind_its_vpn(autojump_
     ann.move(HOME, VPN)
     await trio.sleep(60)
     assert 0 < len(set(ann.contacted)) <= 36
+
+
+async def test_reused_address_is_skipped_only_while_another_member_has_it(autojump_clock, ann):
+    cid = node("cid")
+    ann.meet({"10.0.0.2": BOB})
+    ann.meet({"10.0.0.2": cid})
+    ann.online, ann.contacted = {"10.0.0.2": cid}, []
+    ann.linked.add(cid)
+    await trio.sleep(45)
+    assert ann.contacted == []
+    ann.online = {"10.0.0.2": BOB, "10.0.0.254": cid}  # Cid has dialed in through a NAT.
+    await trio.sleep(45)
+    assert ann.linked == {BOB, cid}
 
 
 async def test_revoked_members_and_ci_jobs_are_not_dialed(autojump_clock, ann):
