@@ -66,7 +66,7 @@ def build_upstream(context: NodeContext, core: CoreParts) -> UpstreamParts:
         config.data / "tmp" / "vcs",
         reachability=reachability,
         limits=context.limits.vcs,
-        hosts=InternalHostGuard(core.privacy.private, environ=environ),
+        hosts=InternalHostGuard(core.privacy.private, routes=proxy.web_routes),
         vcs_credentials=config.vcs_credentials,
         environ=environ,
         host_checker=proxy.host_checker,

@@ -40,6 +40,14 @@ class PrivacyDecision(Protocol):
         """A value that is equal for requests whose module paths may be sent to the same places."""
 
 
+class WebRouteChoice(Protocol):
+    """The part of `upstream.net.web_routes.CommandRoute` that this lower layer needs."""
+
+    @property
+    def sharing_key(self) -> object:
+        """A value that is equal for commands with the same web proxies and certificates, or None for the node's."""
+
+
 class WaitingClients(Protocol):
     """The part of `waiting_clients.Waiters` that this module needs. That module imports this one."""
 
@@ -95,6 +103,13 @@ class RequestContext(NamedTuple):
     privacy: PrivacyDecision | None = None  # set if the private patterns of the command or project are known
     waiters: WaitingClients | None = None  # the clients that are blocked on this task's work
     guests: GuestBudget | None = None  # see `is_for_guest`
+    web_route: WebRouteChoice | None = None  # set for an inspected command of this user
+    is_for_peer: bool = False  # set during an anonymous request to the upstream
+
+    @property
+    def route_key(self) -> object:
+        """A value that differs for requests that must not wait for each other, because one's route may be dead."""
+        return None if self.web_route is None else self.web_route.sharing_key
 
     @property
     def may_wait_for_sync(self) -> bool:
@@ -117,7 +132,8 @@ class RequestContext(NamedTuple):
         """
         rights = None if path is None else (self.client_env_for(path), self.purpose)
         privacy = None if self.privacy is None else self.privacy.sharing_key
-        return self.is_offline, self.fail_fast_timeout, self.purpose.may_prompt, rights, privacy, self.guests
+        network = self.is_offline, self.fail_fast_timeout, self.route_key
+        return network, self.purpose.may_prompt, rights, privacy, self.guests
 
 
 _DEFAULT: Final = RequestContext()

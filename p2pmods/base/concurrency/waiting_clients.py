@@ -34,7 +34,7 @@ from p2pmods.base.concurrency.request_context import RequestContext, current_con
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 
-    from p2pmods.base.concurrency.request_context import ClientEnv
+    from p2pmods.base.concurrency.request_context import ClientEnv, WebRouteChoice
 
 
 @dataclass(slots=True, eq=False)
@@ -153,6 +153,7 @@ def client_waits(
     uses_reserve: bool = False,
     client_env: ClientEnv | None = None,
     started_at: float = math.inf,
+    web_route: WebRouteChoice | None = None,
 ) -> Iterator[None]:
     """Run this block, and the tasks started in it, as a request that a client is waiting for.
 
@@ -164,6 +165,7 @@ def client_waits(
         uses_reserve=uses_reserve,
         client_env=None if client_env is None else weakref.ref(client_env),
         started_at=started_at,
+        web_route=web_route,
     )
     with as_waiting_client(context):
         yield

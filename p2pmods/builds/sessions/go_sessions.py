@@ -58,6 +58,7 @@ from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gocmd.upgrades import NO_UPGRADES, Upgrades
 from p2pmods.go.gomod.h1 import GoSum
 from p2pmods.proxy.fetch.prefetch_plan import PrefetchPlan, project_files
+from p2pmods.sources.upstream.net.web_routes import CommandRoute
 from p2pmods.sources.upstream.prefix_search import PrefixSearch
 from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
 from p2pmods.store.datadir.node_leases import NodeLease
@@ -428,6 +429,7 @@ class GoSessions:
                 settings["GONOPROXY"] = GoSettings(parent_environ).get("GONOPROXY")
         if command.environment is not self._environ:
             session.has_environment = command.environment is not parent_environ
+            session.web_route = CommandRoute.of(command.environment, self._environ, command.directory)
             session.private += command_lists(settings)
             if session.has_environment:
                 goproxy, is_launched = settings.get("GOPROXY", ""), run_session is not None

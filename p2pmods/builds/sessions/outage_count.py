@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.proxy.ingest.fetch_result import FetchResult
     from p2pmods.sources.upstream.goproxy_list import Upstream
+    from p2pmods.sources.upstream.net.web_routes import CommandRoute
     from p2pmods.store.savings import Savings
 
 
@@ -69,15 +70,19 @@ class OutageCount:
         if outcome.is_rescued or any(self._has_failed(session, path) for path in outcome.copied_paths):
             self._savings.count_outage_command()
         elif outcome.copied_paths and session.has_environment:  # Its patterns say where a path may be sent.
-            self._nursery.start_soon(self._count_if_failing, session, session.client_env, outcome.copied_paths)
+            self._nursery.start_soon(
+                self._count_if_failing, session, session.client_env, session.web_route, outcome.copied_paths
+            )
 
     def _has_failed(self, session: Session, path: str) -> bool:
         return self._upstream.failures.has_failed(path, since=session.first_request_at)
 
-    async def _count_if_failing(self, session: Session, client_env: ClientEnv | None, paths: Collection[str]) -> None:
+    async def _count_if_failing(
+        self, session: Session, client_env: ClientEnv | None, web_route: CommandRoute | None, paths: Collection[str]
+    ) -> None:
         """Ask the suspect sources of `paths` as the command would have, until one of them fails."""
         reference = None if client_env is None else weakref.ref(client_env)
-        set_context(RequestContext(is_offline=session.is_offline, client_env=reference))
+        set_context(RequestContext(is_offline=session.is_offline, client_env=reference, web_route=web_route))
         for path in paths:
             await trio.lowlevel.checkpoint()
             with self._privacy.serving(path, session.private):

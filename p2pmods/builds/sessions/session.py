@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.proxy.fetch.prefetch_plan import PrefetchPlan
     from p2pmods.proxy.ingest.fetch_result import FetchFailed, FetchResult
+    from p2pmods.sources.upstream.net.web_routes import CommandRoute
     from p2pmods.sources.upstream.prefix_search import PrefixSearch
     from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
 
@@ -63,6 +64,7 @@ class Session:
     is_offline: bool = False  # treat the node as offline for this command
     uses_reserve: bool = False  # its files may use the disk space that the node otherwise leaves free
     client_env: ClientEnvironment | None = None  # has credentials, so this is the only lasting reference to it
+    web_route: CommandRoute | None = None
     upgrades: Upgrades | None = NO_UPGRADES  # None for a `go get` whose project has not been read
     describes_only_graph: bool = False  # see `Intent`
     prefetch_plan: PrefetchPlan | None = None
@@ -168,6 +170,7 @@ class Access:
             is_offline=session.is_offline,
             uses_reserve=session.uses_reserve,
             client_env=session.client_env,
+            web_route=session.web_route,
             started_at=now if session.is_launcher else session.first_request_at,  # A launcher has many commands.
         )
 
@@ -270,6 +273,7 @@ class SessionRegistry:
             session.prefetch_plan.stop()
         self.on_ended.notify(session)
         session.client_env = None
+        session.web_route = None
 
     def session(self, token: str) -> Session | None:
         access = self._sessions.get(token)

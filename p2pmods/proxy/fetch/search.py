@@ -161,7 +161,8 @@ class Search:
         self._is_zip = key.kind is FileKind.ZIP
         # How long `home` may hold up `providers` while it waits for the upstream. A claim has its own deadline.
         self.home_head_start = math.inf if self._is_zip else self.limits.upstream_head_start
-        self._shared_key = key, client_env_for(key.module.path), is_command_offline(), request.privacy.proxies
+        route = request.privacy.proxies, sources.upstream.web_routes.current
+        self._shared_key = key, client_env_for(key.module.path), is_command_offline(), route
         self._result: SharedWork[FetchResult | None] = SharedWork(current_waiters())
 
     @property

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 from typing import TYPE_CHECKING, Final, Protocol
+from weakref import WeakValueDictionary
 
 import trio
 
+from p2pmods.base.concurrency.request_context import current_context
 from p2pmods.base.concurrency.waiting_clients import timeout_unless_client_waits
 from p2pmods.base.errors import MalformedData, NotFound, Unavailable
 from p2pmods.go.sumdb.note import MAX_NOTE
@@ -61,7 +63,7 @@ class RemoteLog:
         self._name = name
         self._url = url
         self._source = source
-        self._limiter = trio.CapacityLimiter(MAX_IN_FLIGHT)
+        self._limiters: WeakValueDictionary[object, trio.CapacityLimiter] = WeakValueDictionary()  # by web route
 
     async def latest(self) -> bytes:
         return await self._read("latest", MAX_NOTE)
@@ -84,7 +86,7 @@ class RemoteLog:
 
     async def _read(self, endpoint: str, limit: int) -> bytes:
         body = None
-        async with self._limiter:
+        async with self._limiters.setdefault(current_context().route_key, trio.CapacityLimiter(MAX_IN_FLIGHT)):
             with timeout_unless_client_waits(REQUEST_TIMEOUT):
                 body = await self._source.fetch_sumdb(self._name, endpoint, url=self._url)
         if body is None:

@@ -70,6 +70,10 @@ class BrokenSettings(LoginRejected):
     """The host is up, but the command's own settings for Git, SSH or TLS keep it from logging in."""
 
 
+class InvalidWebProxy(UpstreamRefused):
+    """The variable that names the web proxy is not a usable URL."""
+
+
 class RedirectRefused(UpstreamRefused):
     """The proxy responded with a redirect, and its target refused the request."""
 

@@ -154,6 +154,7 @@ class Upstream:
         self._client = client
         self.download_pacer = client.download_pacer
         self.lookup_pacer = client.lookup_pacer
+        self.web_routes = client.web_routes
         self._vcs = vcs
         self.reachability = reachability
         self.has_network = True  # whether the machine had one at its last change; only the statistics use this
@@ -351,12 +352,13 @@ class Upstream:
             return UpstreamState.OFF
         if self.is_forced_offline:
             return UpstreamState.OFFLINE_MODE
-        if self.reachability.is_network_down or self._ends_at_dead_proxy(steps):
+        reachability = self._client.reachability_for(steps[0].url)
+        if reachability.is_network_down or self._ends_at_dead_proxy(steps):
             return UpstreamState.UNREACHABLE
         if now < self._degraded_until:
             return UpstreamState.DEGRADED
         last_success = self._client.last_success
-        if last_success is None or self.reachability.is_captive(now=now):
+        if last_success is None or reachability.is_captive(now=now):
             return UpstreamState.UNKNOWN
         return UpstreamState.UP if 0 <= time.time() - last_success <= CONFIRMATION_TTL else UpstreamState.UNKNOWN
 

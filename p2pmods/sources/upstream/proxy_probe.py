@@ -13,12 +13,22 @@ from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.sources.upstream.file_url import file_path
 from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
+from p2pmods.sources.upstream.net.web_routes import WebRoute
 from p2pmods.sources.upstream.proxy.client import ProxyClient
+from p2pmods.sources.upstream.proxy.url import parse_request_url
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 PROBE_TIMEOUT: Final = 3.0  # Seconds for all proxies together.
+
+
+def web_proxy_variable(url: str, environ: Mapping[str, str]) -> str | None:
+    """Return the name of the variable in `environ` that has the web proxy for `url`, or None."""
+    try:
+        return WebRoute.of(environ).variable_for(parse_request_url(url, "", {}))
+    except SourceError:  # It is not an HTTP URL.
+        return None
 
 
 async def probe_proxies(urls: Sequence[str], sumdb: str, environ: Mapping[str, str]) -> dict[str, SourceError | None]:

@@ -6,11 +6,13 @@ import re
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
+from weakref import WeakValueDictionary
 
 import trio
 
-from p2pmods.base.concurrency.request_context import is_fail_fast
+from p2pmods.base.concurrency.request_context import current_context, is_fail_fast
 from p2pmods.base.errors import NotFound
+from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.go.gomod.goproxy import ProxyStep
 from p2pmods.sources.upstream.errors import (
     Postponed,
@@ -22,6 +24,7 @@ from p2pmods.sources.upstream.errors import (
     Withheld,
 )
 from p2pmods.sources.upstream.limits import ResourceKind
+from p2pmods.sources.upstream.net.web_routes import MAX_ROUTES
 
 if TYPE_CHECKING:
     from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
@@ -55,8 +58,8 @@ class SumdbAccess:
         self._steps = steps
         self._get = get
         self._reachability = reachability
-        self._routes: dict[tuple[str, str | None], _Route] = {}
-        self._route_lock = trio.Lock()
+        self._routes: BoundedDict[object, _Route] = BoundedDict(MAX_ROUTES)
+        self._route_locks: WeakValueDictionary[object, trio.Lock] = WeakValueDictionary()  # by web route
 
     async def fetch(self, name: str, endpoint: str, url: str | None) -> bytes:
         """Return the body of `endpoint` in the database `name`, from `url` if it is given. Raises UpstreamFailed."""
@@ -68,8 +71,8 @@ class SumdbAccess:
         except (NotFound, Postponed, Withheld):
             raise
         except UpstreamFailed:
-            if self._routes.get((name, url)) is route:
-                del self._routes[name, url]
+            if self._routes.get(_route_key(name, url)) is route:
+                del self._routes[_route_key(name, url)]
             raise
 
     async def server(self, name: str, url: str | None) -> ProxyStep:
@@ -93,15 +96,15 @@ class SumdbAccess:
         if self._reachability.is_network_down:
             # Skip the lock: one request may try the host, and the others must fail fast.
             return await self._refresh_route(name, url)
-        async with self._route_lock:
+        async with self._route_locks.setdefault(current_context().route_key, trio.Lock()):
             return self._cached_route(name, url) or await self._refresh_route(name, url)
 
     def _cached_route(self, name: str, url: str | None) -> _Route | None:
-        route = self._routes.get((name, url))
+        route = self._routes.get(_route_key(name, url))
         return None if route is None or trio.current_time() - route.chosen_at > ROUTE_TTL else route
 
     async def _refresh_route(self, name: str, url: str | None) -> _Route:
-        route = self._routes[name, url] = await self._choose_route(name, url)
+        route = self._routes[_route_key(name, url)] = await self._choose_route(name, url)
         return route
 
     async def _choose_route(self, name: str, url: str | None) -> _Route:
@@ -139,3 +142,8 @@ class SumdbAccess:
             if status in _UNSUPPORTED_STATUSES:
                 raise UpstreamNotFound(error.source, error.reason, status=status) from error
             raise
+
+
+def _route_key(name: str, url: str | None) -> object:
+    """Return the key of a cached route. A proxy that one web route cannot reach may work on another."""
+    return name, url, current_context().route_key

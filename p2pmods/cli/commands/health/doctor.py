@@ -27,6 +27,7 @@ from p2pmods.cli.doctor.git_hosts import check_git_hosts
 from p2pmods.cli.doctor.node_route import check_node_route
 from p2pmods.cli.doctor.node_state import describe_node
 from p2pmods.cli.doctor.private_route import check_private_route
+from p2pmods.cli.doctor.web_proxy import check_web_proxy
 from p2pmods.cli.installer.go.goprivate import is_strict
 from p2pmods.cli.installer.go.goproxy import redacted_value
 from p2pmods.cli.installer.go.sumdb_fallback import fallback_problem
@@ -91,6 +92,7 @@ _LABELS: Final = {
     "restart": "Changed settings",
     "rules": "Rules",
     "refused": "Refused versions",
+    "web_proxy": "Web proxy",
     "SSL_CERT_FILE": "TLS certificates",
     "SSL_CERT_DIR": "TLS certificates",
     "disk": "Disk",
@@ -232,6 +234,8 @@ def _probes(
             yield notice("fallback", problem)
     yield from (Finding("withheld", item["text"], Severity.NOTICE, item["hint"]) for item in report["notices"])
     yield from check_docker_firewall(config, config.listen.port if node is None else urlsplit(node.api).port)
+    service = settings_for(config.data)
+    yield from check_web_proxy(config, os.environ, {} if service is None else service.environ)
     yield check_certificates(os.environ)
     if not report["trouble"]:
         yield check_disk(config.data)

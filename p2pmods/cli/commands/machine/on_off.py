@@ -83,7 +83,7 @@ def on(data: Path | None, *, skip_confirmation: bool) -> None:
 
     Otherwise, starts the node, undoes `p2pmods off` and repairs a setup that has changed. This machine stays in its
     teams. A GOPROXY that you have saved since then becomes the node's upstream. On a terminal and without --yes, also
-    offers to save changed variables, such as HTTPS_PROXY, for the node.
+    offers to save changed variables, such as P2PMODS_LOG, for the node.
 
     Examples:
       p2pmods on

@@ -6,6 +6,7 @@ import time
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import trio
@@ -19,6 +20,7 @@ from p2pmods.config.values.private_lists import has_sumdb_mark
 from p2pmods.node.control.request_body import Body, rejecting_value_errors
 from p2pmods.node.control.route_table import ControlRequest, UnknownResource, route
 from p2pmods.proxy.fetch.prefetch_plan import PrefetchPlan, project_files
+from p2pmods.sources.upstream.net.web_routes import CommandRoute
 from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment, parse_environ
 from p2pmods.store.datadir.node_leases import is_leased
 from p2pmods.store.free_space import using_reserved_space
@@ -87,6 +89,9 @@ async def _open(node: NodeServices, request: ControlRequest) -> OpenedSession:
         is_running=partial(is_leased, node.commands.store.data, process) if isinstance(process, int) else None,
         reports_failures=body.flag("tells_why"),
     )
+    if client_env is not None:
+        directory = client_env.environ.get("PWD") or session.project
+        session.web_route = CommandRoute.of(client_env.environ, node.environ, Path(directory))
     if not is_offline:
         session.prefetch_plan = PrefetchPlan(pins, session.stats.record_prefetch)
         session.prefetch_plan.expect(needs)

@@ -3,4 +3,5 @@
 Start with `circuit_breaker.py`, the per-host circuit breaker. `connect_watchdog.py` reports slow connection attempts
 to it. The other modules are the layers of a connection: `dial.py` (DNS and TCP), `web_proxy.py` and `socks.py`
 (proxies), `tls.py` (trusted roots) and `streams.py` (streams). `internal_addresses.py` recognizes internal addresses.
+`web_routes.py` chooses the proxies and roots for each request.
 """

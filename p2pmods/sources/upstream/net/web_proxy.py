@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 _PORTS: Final = {"http": 80, "https": 443}
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, repr=False)
 class WebProxies:
     """The web proxies to use for upstream requests. Loopback addresses are always reached directly."""
 
@@ -31,6 +31,10 @@ class WebProxies:
         if not proxy or self._is_direct(host.lower().rstrip("."), port or _PORTS.get(scheme, 0)):
             return None
         return proxy if "://" in proxy else f"http://{proxy}"
+
+    def has_rule_for(self, scheme: str, host: str, port: int) -> bool:
+        """Return whether these settings name a proxy for such a request, or exempt it from all proxies."""
+        return bool(self.https if scheme == "https" else self.http) or self._is_direct(host.lower().rstrip("."), port)
 
     def _is_direct(self, host: str, port: int) -> bool:
         address = parse_ip(host.strip("[]"))

@@ -20,18 +20,19 @@ import os
 import random
 import time
 from contextlib import contextmanager, suppress
-from functools import partial
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.base.concurrency.request_context import is_fail_fast, is_for_guest
+from p2pmods.base.concurrency.request_context import current_context, is_fail_fast, is_for_guest, using_context
 from p2pmods.base.concurrency.waiting_clients import (
     abandon_unless_needed,
     has_waiting_client,
     watch_for_stall,
 )
-from p2pmods.base.errors import printable
+from p2pmods.base.errors import NotFound, printable
+from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.go.gomod.gosumdb import PUBLIC_NAME
 from p2pmods.go.gomod.server_url import parse_url
 from p2pmods.sources.upstream.clearance import Clearance, names_no_module
@@ -49,6 +50,7 @@ from p2pmods.sources.upstream.errors import (
 from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
 from p2pmods.sources.upstream.net.connect_watchdog import ConnectTimeout
 from p2pmods.sources.upstream.net.streams import ConnectFailed, ConnectionLost, is_refusal, root_cause_message
+from p2pmods.sources.upstream.net.web_routes import MAX_ROUTES
 from p2pmods.sources.upstream.proxy.anonymous_request_rules import (
     AnonymityRules,
     carries_credentials,
@@ -121,6 +123,7 @@ class ProxyClient:
         self.limits = limits
         self.last_success: float | None = None  # the Unix time at which any host last delivered a file
         self._pool = ConnectionPool(environ, self.limits.idle_timeout)
+        self.web_routes = self._pool.routes
         self.uplink = Uplink()
         self.download_pacer = Pacer()
         self.lookup_pacer = Pacer()
@@ -130,7 +133,8 @@ class ProxyClient:
         self._anonymity = AnonymityRules(self._pool, self._goauth, public_peers=public_peers)
         self._random = random_fraction
         self._clock = clock
-        self._hosts: dict[str, UpstreamHost] = {}
+        # By `host:port` and web proxy, so that requests on a dead route cannot take the slots of the others.
+        self._hosts: BoundedDict[tuple[str, str | None], UpstreamHost] = BoundedDict(MAX_ROUTES)
         self._bases: dict[str, str] = {}  # the most recently used proxy URL for each `host:port`
         self._network_changed_at = -math.inf
         self.exchanges = Exchanges(self._pool, self.host_checker, self._anonymity, clearance, limits, clock)
@@ -166,9 +170,10 @@ class ProxyClient:
         - `client_env` supplies the credentials in place of the node's own environment.
         """
         transfer = Transfer(upstream_name(base), kind, sink, listener)
-        await self._request(
-            base, path, kind, transfer, anonymous=anonymous, has_fallback=has_fallback, client_env=client_env
-        )
+        with using_context(current_context()._replace(is_for_peer=anonymous)):
+            await self._request(
+                base, path, kind, transfer, anonymous=anonymous, has_fallback=has_fallback, client_env=client_env
+            )
 
     def remote_zip(
         self,
@@ -185,7 +190,7 @@ class ProxyClient:
         send = partial(
             self._request, base, path, kind, anonymous=False, has_fallback=has_fallback, client_env=client_env
         )
-        return RemoteZip(self._host(url.authority), send, Transfer(url.name, kind, sink, listener))
+        return RemoteZip(self._host(url), send, Transfer(url.name, kind, sink, listener))
 
     async def probe_zip(
         self, base: str, path: str, method: bytes, client_env: ClientEnvironment | None, *, has_range: bool = True
@@ -213,14 +218,15 @@ class ProxyClient:
     ) -> None:
         url = parse_request_url(base, path, {})
         goauth = self._credentials.goauth_for(url, client_env)
-        host = self._host(url.authority)
+        host = self._host(url)
         if (anonymous or is_for_guest()) and not self.is_anonymous(base):
             raise credentials_refusal(url)
         self._bases[url.authority] = base
         request = UpstreamRequest(base, path, url, kind, transfer, host, math.inf, goauth, anonymous, has_fallback)
         # Both checks are repeated later. Here they spare the wait for a slot and a connection.
         self.exchanges.check_clearance(request)
-        _raise_if_circuit_open(url, self.reachability.retry_delay(url.authority, now=trio.current_time()))
+        reachability = self.host_checker.reachability_for(url)
+        _raise_if_circuit_open(url, reachability.retry_delay(url.authority, now=trio.current_time()))
         self._add_host_to_pacer(request)
         postpone_if_paused(request)
         with self.uplink.in_use():
@@ -263,9 +269,10 @@ class ProxyClient:
         request.charge_guests(requests=1)
         spare_rejected_login(url)
         started = trio.current_time()
-        if anonymous and self.reachability.is_in_outage(url.authority):
+        reachability = self.host_checker.reachability_for(url)
+        if anonymous and reachability.is_in_outage(url.authority):
             raise Unreachable(url.name, "unreachable")
-        _raise_if_circuit_open(url, self.reachability.begin_attempt(url.authority, now=started))
+        _raise_if_circuit_open(url, reachability.begin_attempt(url.authority, now=started))
         if request.is_chosen_by_others:
             check = partial(self._anonymity.check_not_internal, url)  # may have to resolve the name
             # If there is a web proxy, the local resolver says nothing about whether the host is reachable.
@@ -296,7 +303,7 @@ class ProxyClient:
 
         with suppress(UpstreamFailed):
             url = parse_request_url(base, "", {})
-            host = self._host(url.authority)
+            host = self._host(url)
             opened = self._pool.idle_count(url)
             while opened < (wanted := host.spare_connections):  # The first ones measure the round trip.
                 async with trio.open_nursery() as nursery:
@@ -340,7 +347,7 @@ class ProxyClient:
         deadline = started + self.limits.total_timeout(ResourceKind.SUMDB)
         error: UpstreamFailed | None = None
         try:
-            host = self._host(authority)
+            host = self._host(url)
             await self._attempt(
                 UpstreamRequest(base, _PROBE_PATH, url, ResourceKind.SUMDB, transfer, host, deadline, self._goauth)
             )
@@ -359,21 +366,32 @@ class ProxyClient:
 
     def statistics(self) -> tuple[HostStatistics, ...]:
         """Return the statistics of each host contacted so far."""
-        return tuple(host.statistics() for host in self._hosts.values())
+        merged: dict[str, HostStatistics] = {}
+        for (authority, _), host in self._hosts.items():  # The most recently used route comes last.
+            own = host.statistics()
+            merged[authority] = own.including(merged[authority]) if authority in merged else own
+        return tuple(merged[authority] for authority in self._bases | merged if authority in merged)
 
     def link(self, base: str) -> LinkEstimate | None:
         """Return the estimates for the proxy at the URL `base`, or None if it has not been contacted."""
-        return next((self._host(host).link for host, known in self._bases.items() if known == base), None)
+        return self._host(_base_url(base)).link if base in self._bases.values() else None
 
     def is_in_outage(self, base: str) -> bool:
         """Return whether the proxy at the URL `base` has been contacted, and has stopped responding."""
-        return any(self.reachability.is_in_outage(host) for host, known in self._bases.items() if known == base)
+        return base in self._bases.values() and self.reachability_for(base).is_in_outage(_base_url(base).authority)
+
+    def reachability_for(self, base: str | None) -> HostReachability:
+        """Return the circuit breakers for the calling task's web route to the proxy at the URL `base`."""
+        if base is None or base not in self._bases.values():
+            return self.reachability
+        return self.host_checker.reachability_for(_base_url(base))
 
     def network_changed(self) -> None:
         """Reset the circuit breakers, idle connections and link estimates, after a sleep or a change of address."""
         self._network_changed_at = trio.current_time()
         self.reachability.network_changed()
         self._pool.network_changed()
+        self.host_checker.network_changed()
         for pacer in (self.download_pacer, self.lookup_pacer):  # Other hosts may serve their jobs from now on.
             pacer.hosts.clear()
         for host in self._hosts.values():
@@ -383,13 +401,16 @@ class ProxyClient:
         """Close all idle connections."""
         self._pool.close()
 
-    def _host(self, authority: str) -> UpstreamHost:
-        if authority not in self._hosts:
-            self._hosts[authority] = UpstreamHost(authority, self.limits)
-        return self._hosts[authority]
+    def _host(self, url: RequestUrl) -> UpstreamHost:
+        key = url.authority, self._pool.connection_key(url).via
+        self._hosts[key] = self._hosts.get(key) or UpstreamHost(url.authority, self.limits)
+        return self._hosts[key]
 
     def _record_result(self, request: UpstreamRequest, error: UpstreamFailed | None, started: float) -> None:
         authority, now = request.url.authority, trio.current_time()
+        if request.route is not None and (error is None or isinstance(error, NotFound)):
+            self.web_routes.record_success(request.url, request.route)
+        reachability = self.host_checker.reachability_for(request.url)
         if isinstance(error, Unreachable):
             # A peer could choose a request that times out, in order to make this host look unreachable. A request
             # from before a network change says nothing about the new network.
@@ -397,15 +418,15 @@ class ProxyClient:
                 request.host.failed(error)
                 return
             if isinstance(error, CaptivePortal):
-                self.reachability.saw_captive_portal(now=now)
+                reachability.saw_captive_portal(now=now)
             # Under `fail_fast`, the connection attempt may still succeed for other requests.
             if not (isinstance(error, Unresponsive) and is_fail_fast()):
-                self.reachability.failed(authority, started=started, now=now)
-            self._pool.close_idle(authority)
+                self.host_checker.record_failure(request.url, started=started)
+            self._pool.close_idle(request.url)
         else:
-            self.reachability.succeeded(authority, now=now)
+            reachability.succeeded(authority, now=now)
         if error is None:
-            self.reachability.file_received()
+            reachability.file_received()
             self.last_success = self._clock()
             request.host.succeeded(at=self.last_success)
         elif request.transfer.method != b"HEAD":  # Many proxies lack HEAD, so a GET follows and is counted instead.
@@ -463,7 +484,8 @@ class ProxyClient:
         now = trio.current_time()
         client_is_waiting = has_waiting_client() and not request.anonymous
         is_connection_lost = client_is_waiting and now < request.resume_deadline
-        is_in_outage = isinstance(error, Unreachable) and self.reachability.is_in_outage(request.url.authority)
+        reachability = self.host_checker.reachability_for(request.url)
+        is_in_outage = isinstance(error, Unreachable) and reachability.is_in_outage(request.url.authority)
         has_fallback = request.has_fallback or (request.transfer.has_plain_fallback and not retryable.delay)
         delay = retries.next_delay(
             retryable,
@@ -494,14 +516,21 @@ class ProxyClient:
             raise unresponsive_error(request.url, error) from error
         except ConnectFailed as error:
             if is_refusal(error):
-                self.reachability.end_silence(request.url.authority, now=trio.current_time())
+                reachability = self.host_checker.reachability_for(request.url)
+                reachability.end_silence(request.url.authority, now=trio.current_time())
+            reason = _describe(error) + self._proxy_note(request.url)
             raise Retryable(
-                Unreachable(request.url.name, _describe(error)), max_attempts=PERSISTENT_FAILURE_ATTEMPTS
+                Unreachable(request.url.name, reason), max_attempts=PERSISTENT_FAILURE_ATTEMPTS
             ) from error
         except ConnectionLost as error:
             if request.head is not None and isinstance(error.__cause__, TimeoutError):
                 request.resume_deadline = trio.current_time() + self.limits.resume_timeout
             raise Retryable(UpstreamUnavailable(request.url.name, f"connection lost: {_describe(error)}")) from error
+
+    def _proxy_note(self, url: RequestUrl) -> str:
+        """Return the end of an error message that names the variable of a web proxy that was tried, or ""."""
+        name = next(filter(None, (route.variable_for(url) for route in self.web_routes.candidates(url))), None)
+        return "" if name is None else f" (tried the web proxy in {name})"
 
     async def _attempt(self, request: UpstreamRequest) -> None:
         while True:
@@ -519,7 +548,7 @@ class ProxyClient:
             request.on_progress = watch.record_progress
             yield
         if watch.scope.cancelled_caught:
-            self._pool.close_idle(request.url.authority)  # They have probably died with this connection.
+            self._pool.close_idle(request.url)  # They have probably died with this connection.
             if abandon_unless_needed():
                 raise Abandoned(request.url.name, "the download had stalled, and its command has ended")
 
@@ -532,6 +561,11 @@ def _noting_throttling(request: UpstreamRequest, retries: RetrySchedule) -> Iter
         if request.is_throttled(retryable.error):
             retries.record_throttled(now=trio.current_time())
         raise
+
+
+@lru_cache(maxsize=16)
+def _base_url(base: str) -> RequestUrl:
+    return parse_request_url(base, "", {})
 
 
 def _raise_if_circuit_open(url: RequestUrl, retry_delay: float) -> None:

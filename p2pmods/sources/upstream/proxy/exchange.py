@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -15,12 +15,14 @@ from p2pmods.base.concurrency.waiting_clients import (
     timeout_unless_client_waits,
 )
 from p2pmods.sources.upstream.errors import (
+    InvalidWebProxy,
     Unreachable,
     UpstreamUnavailable,
     Withheld,
 )
 from p2pmods.sources.upstream.limits import MinRateCheck, ResourceKind, UpstreamLimits
 from p2pmods.sources.upstream.net.connect_watchdog import ConnectTimeout
+from p2pmods.sources.upstream.net.streams import ConnectFailed, ConnectionLost
 from p2pmods.sources.upstream.proxy.host_liveness import HostChecker, unresponsive_error
 from p2pmods.sources.upstream.proxy.request import GaveWay, UpstreamRequest
 from p2pmods.sources.upstream.proxy.response_classification import (
@@ -40,15 +42,19 @@ if TYPE_CHECKING:
 
     from p2pmods.sources.upstream.clearance import Clearance
     from p2pmods.sources.upstream.net.connect_watchdog import ConnectWatchdog
+    from p2pmods.sources.upstream.net.web_routes import WebRoute
     from p2pmods.sources.upstream.proxy.anonymous_request_rules import (
         AnonymityRules,
     )
     from p2pmods.sources.upstream.proxy.http1 import UpstreamConnection
-    from p2pmods.sources.upstream.proxy.pool import ConnectionPool
+    from p2pmods.sources.upstream.proxy.pool import ConnectionPool, RoutedConnection
 
 # The number of attempts for failures that a retry rarely fixes, such as a failed connection.
 PERSISTENT_FAILURE_ATTEMPTS: Final = 2
 SLOW_REQUEST_LOG_DELAY: Final = 30.0  # seconds without data after which a waiting request is logged
+# Without TLS, a firewall or a web proxy that cannot serve this network sends these in the upstream's place.
+_GATEWAY_STATUSES: Final = frozenset({403, 407, 502, 503, 504, 511})
+OTHER_ROUTE_TIMEOUT: Final = 1.0  # seconds to connect on another route after such a response
 
 T = TypeVar("T")
 
@@ -103,7 +109,9 @@ class Exchanges:
         for _ in range(self._limits.max_redirects + 1):
             connection, head = await self._send(request, url)
             servers.append(connection.server)
-            is_public &= not url.credentials and self._pool.proxy_for(url) is None
+            is_public &= not url.credentials and connection.route.proxy_for(url) is None
+            if url is request.url:
+                request.route = connection.route
             try:
                 request.is_signed = "?" in url.target
                 request.redirect_target = None if url is request.url else url.target
@@ -171,21 +179,25 @@ class Exchanges:
             request.url, is_peer_controlled=request.is_chosen_by_others and is_redirected
         )
 
-    async def _send(self, request: UpstreamRequest, url: RequestUrl) -> tuple[UpstreamConnection, ResponseHead]:
+    async def _send(self, request: UpstreamRequest, url: RequestUrl) -> tuple[RoutedConnection, ResponseHead]:
         """Send the request, and return the connection and the response head.
 
         The caller must release the connection to the pool.
         """
         request.head, request.is_logged, request.has_data = None, False, False
-        data = request.encode(url, self._pool.forwarding_proxy_for(url))
         watchdog = self._watchdog(request, url)
         acquired = await self._pool.acquire(url, watchdog)
         request.on_progress()
         sent_at = trio.current_time()
-        with self._deadline(request, self._limits.response_timeout):
-            connection, request.head = await self._pool.send_request(
-                acquired, url, data, watchdog, request.host, partial(self.check_clearance, request)
-            )
+        connection, head = await self._send_on(acquired, request, url, watchdog)
+        if url.scheme == "http" and head.status in _GATEWAY_STATUSES:
+            with ExitStack() as first:
+                first.callback(connection.close)
+                if other := await self._send_on_other_route(request, url, connection.route):
+                    connection, head = other
+                else:
+                    first.pop_all()
+        request.head = head
         now = trio.current_time()
         request.host.link.record_response(now - sent_at, now=now)
         request.on_progress()
@@ -194,6 +206,37 @@ class Exchanges:
         if request.head.status not in THROTTLING_STATUSES:
             request.host.concurrency.record_accepted(now=now)
         return connection, request.head
+
+    async def _send_on(
+        self, connection: RoutedConnection, request: UpstreamRequest, url: RequestUrl, watchdog: ConnectWatchdog
+    ) -> tuple[RoutedConnection, ResponseHead]:
+        data = request.encode(url, connection.route.forwarding_proxy_for(url))
+        with self._deadline(request, self._limits.response_timeout):
+            connection, head = await self._pool.send_request(
+                connection, url, data, watchdog, request.host, partial(self.check_clearance, request)
+            )
+        if head.status == 407:
+            self._pool.routes.record_rejected_login(connection.route)
+        return connection, head
+
+    async def _send_on_other_route(
+        self, request: UpstreamRequest, url: RequestUrl, tried: WebRoute
+    ) -> tuple[RoutedConnection, ResponseHead] | None:
+        """Repeat the request on a fallback route. Return None if there is none, or if it does no better."""
+        routes = [
+            route for route in self._pool.routes.candidates(url) if route.proxy_for(url) != tried.proxy_for(url)
+        ]
+        if not routes:
+            return None
+        watchdog = self._host_checker.watchdog(url, is_peer_controlled=True)  # A timeout here is no outage.
+        with suppress(ConnectFailed, ConnectionLost, Unreachable, InvalidWebProxy, trio.TooSlowError):
+            with trio.fail_after(OTHER_ROUTE_TIMEOUT):
+                connection = await self._pool.connect(url, watchdog, routes)
+            connection, head = await self._send_on(connection, request, url, watchdog)
+            if head.status not in _GATEWAY_STATUSES:
+                return connection, head
+            connection.close()
+        return None
 
     def check_clearance(self, request: UpstreamRequest) -> None:
         """Raise Withheld if the recipient must not see the module path in the request."""

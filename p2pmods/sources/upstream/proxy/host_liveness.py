@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn, Protocol, TypeVar
 
@@ -18,6 +19,7 @@ from p2pmods.sources.upstream.net.circuit_breaker import ROUTE_PREFIX, HostReach
 from p2pmods.sources.upstream.net.connect_watchdog import ConnectTimeout, ConnectWatchdog
 from p2pmods.sources.upstream.net.internal_addresses import is_internal_address, is_internal_name
 from p2pmods.sources.upstream.net.streams import ConnectFailed, root_cause_message
+from p2pmods.sources.upstream.net.web_routes import MAX_ROUTES, ConnectionKey, Destination, Site, WebRoute
 from p2pmods.sources.upstream.proxy.url import parse_request_url
 
 if TYPE_CHECKING:
@@ -33,6 +35,7 @@ T = TypeVar("T")
 TEST_DELAY: Final = 0.6
 MAX_SILENT_ROUTES: Final = 64
 HEALTH_TIMEOUT: Final = 5.0  # seconds; enough for a slow name server
+ROUTE_TEST_TTL: Final = 60.0  # seconds after a failed test of all web routes to a host until the next one
 
 
 class Route(Protocol):
@@ -54,11 +57,60 @@ class HostChecker:
     """Opens test connections to hosts, and reports the results to the circuit breakers that all requests share."""
 
     def __init__(self, pool: ConnectionPool, reachability: HostReachability, limits: UpstreamLimits) -> None:
+        self.web_routes = pool.routes
         self._pool = pool
         self._reachability = reachability
         self._limits = limits
         self._external_hosts: dict[str, RequestUrl] = {}  # keyed by `host:port`
         self._silent_routes: BoundedDict[str, Route] = BoundedDict(MAX_SILENT_ROUTES)
+        self._other_breakers: BoundedDict[ConnectionKey, HostReachability] = BoundedDict(MAX_ROUTES)
+        self._route_test_failed_at: BoundedDict[ConnectionKey, float] = BoundedDict(MAX_ROUTES)
+
+    def reachability_for(self, url: Destination) -> HostReachability:
+        """Return the circuit breakers for the calling task's requests to `url`.
+
+        The node's own describe the web route of background work. An outage on one route says nothing about another.
+        """
+        key = self._pool.connection_key(url)
+        if key == self.web_routes.for_background(url)[0].connection_key(url):
+            self._other_breakers.pop(key, None)
+            return self._reachability
+        if key not in self._other_breakers:
+            self._other_breakers[key] = HostReachability()
+            self._other_breakers[key].on_suspicion = self._reachability.on_suspicion
+            self._other_breakers[key].on_request = self._reachability.on_request
+        return self._other_breakers[key]
+
+    def record_failure(self, url: RequestUrl, *, started: float) -> None:
+        """Record that no route has reached `url`. That also holds for background work if it has no other route."""
+        routes = self.web_routes
+        affected = {self.reachability_for(url)}
+        tried = {route.connection_key(url) for route in routes.candidates(url)}
+        if all(route.connection_key(url) in tried for route in routes.for_background(url)):
+            affected.add(self._reachability)
+        for reachability in affected:
+            reachability.failed(url.authority, started=started, now=trio.current_time())
+
+    def network_changed(self) -> None:
+        self._other_breakers.clear()
+        self._route_test_failed_at.clear()
+
+    async def routes_for_program(self, site: Site) -> list[WebRoute]:
+        """Return the web routes with which to run a program that connects to `site`, in the order to try them.
+
+        A program cannot race them, so a test connection chooses between their proxies.
+        """
+        routes, key = self.web_routes.candidates(site), self._pool.connection_key(site)
+        if len({route.proxy_variables for route in routes}) == 1:
+            return routes
+        if trio.current_time() > self._route_test_failed_at.get(key, -math.inf) + ROUTE_TEST_TTL:
+            with suppress(ConnectFailed, UpstreamFailed), fail_fast():
+                url = parse_request_url(f"https://{site.host}", "", {})
+                connection = await self._pool.acquire(url, self.watchdog(url, is_peer_controlled=True))
+                self._pool.release(url, connection)
+                return sorted(routes, key=lambda route: route.proxy_variables != connection.route.proxy_variables)
+            self._route_test_failed_at[key] = trio.current_time()
+        return sorted(routes, key=lambda route: not route.proxy_variables)  # A direct connection is likely to hang.
 
     @property
     def external_hosts(self) -> Collection[str]:
@@ -72,7 +124,7 @@ class HostChecker:
         use the timeout to make the host look unreachable, for example by choosing a request that is redirected
         elsewhere.
         """
-        return self._watchdog(HostReachability() if is_peer_controlled else self._reachability, url.authority)
+        return self._watchdog(HostReachability() if is_peer_controlled else self.reachability_for(url), url.authority)
 
     def _watchdog(self, reachability: HostReachability, host: str) -> ConnectWatchdog:
         return ConnectWatchdog(
@@ -86,7 +138,7 @@ class HostChecker:
         """Return whether `url` is known to be on an internal network."""
         if self._pool.proxy_for(url) is not None:  # only the web proxy may be able to resolve the name
             return is_internal_name(url.host) or is_internal_address(url.host)
-        if self._reachability.is_in_outage(url.authority):  # do not make the caller wait for DNS
+        if self.reachability_for(url).is_in_outage(url.authority):  # do not make the caller wait for DNS
             return False
         try:
             return await self.watchdog(url).watch(partial(self._pool.is_internal, url))
@@ -98,11 +150,11 @@ class HostChecker:
 
         The connection goes through the web proxy in `environ`, if there is one.
         """
-        pool = self._pool.with_proxies_of(environ)
+        route = replace(WebRoute.of(environ), roots=self.web_routes.own.roots)
         with suppress(ConnectFailed, UpstreamFailed), fail_fast(math.inf), trio.move_on_after(HEALTH_TIMEOUT):
             url = parse_request_url(f"https://{host}", "", {})
-            stream = await pool.open_stream(url, self._watchdog(HostReachability(), url.authority))
-            stream.close()
+            connection = await self._pool.connect(url, self._watchdog(HostReachability(), url.authority), [route])
+            connection.close()
             return True
         return False
 
@@ -127,7 +179,7 @@ class HostChecker:
             return await self.run_checked(url, work)
         except Unresponsive:
             if not is_fail_fast():
-                self._reachability.failed(url.authority, started=started, now=trio.current_time())
+                self.record_failure(url, started=started)
             raise
 
     async def watch_route(self, route: Route, passed: trio.Event) -> None:

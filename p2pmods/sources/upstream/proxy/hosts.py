@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from email.utils import parsedate_to_datetime
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
@@ -56,6 +56,18 @@ class HostStatistics:
     errors: int = 0
     error_statuses: dict[int | None, int] = field(default_factory=dict)
     failure_code: str = ""
+
+    def including(self, other: HostStatistics) -> HostStatistics:
+        """Return these statistics plus the counts of the same host on another web route."""
+        return replace(
+            self,
+            requests=self.requests + other.requests,
+            received=self.received + other.received,
+            retries=self.retries + other.retries,
+            last_success=max(filter(None, [self.last_success, other.last_success]), default=None),
+            errors=self.errors + other.errors,
+            error_statuses=dict(Counter(self.error_statuses) + Counter(other.error_statuses)),
+        )
 
 
 class RequestSlots:
@@ -189,7 +201,7 @@ def _parse_date(text: str) -> float:
 
 
 class UpstreamHost:
-    """The request slots and counters of one host. `authority` is its `host:port`."""
+    """The request slots and counters of one host on one web route. `authority` is its `host:port`."""
 
     def __init__(self, authority: str, limits: UpstreamLimits) -> None:
         self._limits = limits

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import socket
+import ssl
+from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote
 
 import trio
 
-from p2pmods.base.concurrency.race import Attempt, race
+from p2pmods.base.concurrency.race import DEFAULT_HEAD_START, Attempt, race
 from p2pmods.base.concurrency.request_context import is_fail_fast
 from p2pmods.base.errors import printable
+from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.go.gomod.server_url import Url, parse_url
-from p2pmods.sources.upstream.errors import Unreachable, UpstreamRefused, Withheld
+from p2pmods.sources.upstream.errors import InvalidWebProxy, Unreachable, Withheld
 from p2pmods.sources.upstream.net.connect_watchdog import ConnectTimeout, ConnectWatchdog
 from p2pmods.sources.upstream.net.dial import NameResolver, dial
 from p2pmods.sources.upstream.net.internal_addresses import is_internal_address, is_internal_name
@@ -27,60 +31,62 @@ from p2pmods.sources.upstream.net.streams import (
     root_cause_message,
 )
 from p2pmods.sources.upstream.net.tls import client_context
-from p2pmods.sources.upstream.net.web_proxy import WebProxies, read_web_proxies
+from p2pmods.sources.upstream.net.web_routes import ConnectionKey, Destination, WebRoute, WebRoutes
 from p2pmods.sources.upstream.proxy.goauth import basic_auth
 from p2pmods.sources.upstream.proxy.http1 import UpstreamConnection
 from p2pmods.sources.upstream.proxy.response_classification import THROTTLING_STATUSES, ResponseHead
 from p2pmods.sources.upstream.proxy.url import RequestUrl, split_host
 
 if TYPE_CHECKING:
-    import ssl
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Mapping, Sequence
 
     from p2pmods.sources.upstream.proxy.hosts import UpstreamHost
 
-_SCHEMES: Final = ("http", "https")  # the schemes that an upstream may use
+MAX_TLS_CONTEXTS: Final = 4  # Each takes about a megabyte.
 UNUSED_TIMEOUT: Final = 4.0  # seconds; some servers wait only five for the first request of a connection
-_Response = tuple[UpstreamConnection, ResponseHead]
 _PROXY_PORTS: Final = {"http": 80, "https": 443, "socks5": 1080, "socks5h": 1080}
 
 
+class RoutedConnection(UpstreamConnection):
+    """A connection, and the route of the request that is using it."""
+
+    def __init__(self, stream: Stream, route: WebRoute) -> None:
+        super().__init__(stream)
+        self.route = route
+
+
+_Response = tuple[RoutedConnection, ResponseHead]
+
+
+class _ProxyLoginRejected(ConnectFailed):
+    """The web proxy has responded with 407."""
+
+
 class ConnectionPool:
-    """Opens and pools connections. The trusted certificates and the web proxies are taken from `environ`."""
+    """Opens and pools connections on the web routes of the calling task. `environ` has the node's own route."""
 
     def __init__(self, environ: Mapping[str, str], idle_timeout: float) -> None:
+        self.routes = WebRoutes(environ)
         self._idle_timeout = idle_timeout
         self._environ = environ
-        self._proxies: WebProxies = read_web_proxies(environ)
         self._resolver = NameResolver()
-        self._context: ssl.SSLContext | None = None
-        self._idle: dict[tuple[str, str], list[UpstreamConnection]] = {}
+        self._contexts: BoundedDict[object, ssl.SSLContext] = BoundedDict(MAX_TLS_CONTEXTS)
+        self._idle: dict[ConnectionKey, list[RoutedConnection]] = {}
         self._is_closed = False
 
-    def with_proxies_of(self, environ: Mapping[str, str]) -> ConnectionPool:
-        """Return an empty pool that trusts the same certificates, but uses the web proxies in `environ`."""
-        pool = ConnectionPool(self._environ, self._idle_timeout)
-        pool._proxies = read_web_proxies(environ)
-        pool._context = self._context
-        return pool
+    def connection_key(self, url: Destination) -> ConnectionKey:
+        """Return the key of the first route to `url`."""
+        return self.routes.candidates(url)[0].connection_key(url)
 
     def proxy_for(self, url: RequestUrl) -> str | None:
-        """Return the URL of the web proxy for `url`, or None."""
-        return self._proxies.proxy_for(url.scheme, url.host, url.port)
-
-    def forwarding_proxy_for(self, url: RequestUrl) -> str | None:
-        """Return the web proxy that receives the request itself instead of tunneling it, or None.
-
-        This is the case only for plain HTTP through a proxy that is not SOCKS.
-        """
-        via = self.proxy_for(url) if url.scheme == "http" else None
-        return None if via is None or via.lower().startswith("socks5") else via
+        """Return the URL of the first web proxy that a request for `url` may use, or None."""
+        return next(filter(None, (route.proxy_for(url) for route in self.routes.candidates(url))), None)
 
     def sends_no_proxy_password(self, url: RequestUrl) -> bool:
-        """Return whether `url` can be reached without sending a password to a web proxy."""
-        via = self.proxy_for(url)
+        """Return whether `url` is reached without sending a password to a web proxy."""
+        proxies = [route.proxy_for(url) for route in self.routes.candidates(url)]
         try:
-            return via is None or not _parse_proxy_url(via)[1].user
+            return all(via is None or not _parse_proxy_url(via)[1].user for via in proxies)
         except ValueError:
             return False
 
@@ -90,17 +96,17 @@ class ConnectionPool:
             return True
         return any(map(is_internal_address, await self._resolver.resolve(url.host)))
 
-    async def acquire(self, url: RequestUrl, watchdog: ConnectWatchdog) -> UpstreamConnection:
+    async def acquire(self, url: RequestUrl, watchdog: ConnectWatchdog) -> RoutedConnection:
         """Return a connection for `send_request`: an idle one if possible, or else a new one from `connect`."""
         return self._take_idle(url) or await self.connect(url, watchdog)
 
     def idle_count(self, url: RequestUrl) -> int:
         self.close_stale()
-        return len(self._idle.get((url.scheme, url.authority), ()))
+        return len(self._idle.get(self.connection_key(url), ()))
 
     async def send_request(
         self,
-        connection: UpstreamConnection,
+        connection: RoutedConnection,
         url: RequestUrl,
         request: bytes,
         watchdog: ConnectWatchdog,
@@ -114,7 +120,7 @@ class ConnectionPool:
         errors of `connect`. `check_clearance` is called before each write, and may raise Withheld.
         """
 
-        async def send_on(chosen: UpstreamConnection) -> ResponseHead:
+        async def send_on(chosen: RoutedConnection) -> ResponseHead:
             try:
                 check_clearance()
             except Withheld:
@@ -131,7 +137,8 @@ class ConnectionPool:
 
         async def on_new() -> _Response:
             async with host.hedge_limiter:
-                new = await self.connect(url, watchdog)
+                # The bytes of a plain HTTP request depend on its route.
+                new = await self.connect(url, watchdog, [connection.route] if url.scheme == "http" else ())
                 head = await send_on(new)
             if head.status in THROTTLING_STATUSES:  # this says nothing about the reused connection
                 new.close()
@@ -145,54 +152,79 @@ class ConnectionPool:
         host.update_hedge_delay(trio.current_time() - started, reused_won=first[0] is connection)
         return first
 
-    def _take_idle(self, url: RequestUrl) -> UpstreamConnection | None:
-        idle = self._idle.get((url.scheme, url.authority), [])
+    def _take_idle(self, url: RequestUrl) -> RoutedConnection | None:
+        route = self.routes.candidates(url)[0]
+        idle = self._idle.get(route.connection_key(url), [])
         while idle:
             connection = idle.pop()
             idle_time = trio.current_time() - connection.idle_since
             is_fresh = connection.is_unused and idle_time < UNUSED_TIMEOUT  # It may have unread TLS session tickets.
             if is_fresh or (idle_time < self._idle_timeout and connection.is_quiet()):
+                connection.route = route
                 return connection
             connection.close()
         return None
 
-    async def connect(self, url: RequestUrl, watchdog: ConnectWatchdog) -> UpstreamConnection:
-        """Open a new connection under `watchdog`. The caller must `release` it.
+    async def connect(
+        self, url: RequestUrl, watchdog: ConnectWatchdog, routes: Sequence[WebRoute] = ()
+    ) -> RoutedConnection:
+        """Open a new connection under `watchdog`, on one of `routes` if any are given. The caller must `release` it.
 
         Raises ConnectFailed, or Unreachable or UpstreamRefused if the settings are unusable.
         """
-        return UpstreamConnection(await self.open_stream(url, watchdog))
+        return RoutedConnection(*await self._open_any(url, watchdog, routes))
 
     async def open_stream(self, url: RequestUrl, watchdog: ConnectWatchdog) -> Stream:
         """Like `connect`, for a caller that speaks HTTP itself and closes the stream."""
+        return (await self._open_any(url, watchdog, ()))[0]
+
+    async def _open_any(
+        self, url: RequestUrl, watchdog: ConnectWatchdog, routes: Sequence[WebRoute]
+    ) -> tuple[Stream, WebRoute]:
+        """Race the routes that lead through different web proxies, because a firewall may drop packets silently."""
+        by_proxy: dict[str | None, list[WebRoute]] = {}
+        for route in routes or self.routes.candidates(url):
+            by_proxy.setdefault(route.proxy_for(url), []).append(route)
+        calls = [partial(self._open_trusted, url, watchdog, group) for group in by_proxy.values()]
+
+        def close(opened: tuple[Stream, WebRoute]) -> None:
+            opened[0].close()
+
+        async def open_first() -> tuple[Stream, WebRoute]:
+            errors = OSError, ConnectFailed, ConnectionLost, Unreachable, InvalidWebProxy
+            return await race([Attempt(call, DEFAULT_HEAD_START) for call in calls], recoverable=errors, close=close)
+
         try:
-            return await watchdog.watch(partial(self._open, url, watchdog), close=lambda stream: stream.close())
+            return await watchdog.watch(open_first if len(calls) > 1 else calls[0], close=close)
         except (OSError, ConnectionLost) as error:
             raise ConnectFailed(root_cause_message(error)) from error
 
-    def release(self, url: RequestUrl, connection: UpstreamConnection) -> None:
+    def release(self, url: RequestUrl, connection: RoutedConnection) -> None:
         """Return a connection to the pool after its request has finished or was abandoned."""
         self.close_stale()
         if self._is_closed or not connection.is_reusable:
             connection.close()
             return
         connection.idle_since = trio.current_time()
-        self._idle.setdefault((url.scheme, url.authority), []).append(connection)
+        self._idle.setdefault(connection.route.connection_key(url), []).append(connection)
 
     def close_stale(self) -> None:
         """Close the connections that have been idle for too long to be used again."""
-        for idle in self._idle.values():  # each list is ordered by idle_since
+        for key, idle in list(self._idle.items()):  # each list is ordered by idle_since
             while idle and trio.current_time() - idle[0].idle_since >= self._idle_timeout:
                 idle.pop(0).close()
+            if not idle:
+                del self._idle[key]
 
-    def close_idle(self, authority: str) -> None:
-        """Close the idle connections to a host that could not be reached."""
-        for scheme in _SCHEMES:
-            for connection in self._idle.pop((scheme, authority), []):
+    def close_idle(self, url: RequestUrl) -> None:
+        """Close the idle connections to a host that the calling task could not reach."""
+        for route in self.routes.candidates(url):
+            for connection in self._idle.pop(route.connection_key(url), []):
                 connection.close()
 
     def network_changed(self) -> None:
         """Clear the DNS cache and close all idle connections, whose local address may no longer exist."""
+        self.routes.network_changed()
         self._resolver = NameResolver()
         for idle in self._idle.values():
             for connection in idle:
@@ -204,14 +236,29 @@ class ConnectionPool:
         self._is_closed = True
         self.network_changed()
 
-    async def _open(self, url: RequestUrl, watchdog: ConnectWatchdog) -> Stream:
-        via = self.proxy_for(url)
+    async def _open_trusted(
+        self, url: RequestUrl, watchdog: ConnectWatchdog, routes: Sequence[WebRoute]
+    ) -> tuple[Stream, WebRoute]:
+        """Connect on the first of `routes` that trusts the host. They all lead through the same web proxy."""
+        route = routes[0]
+        try:
+            return await self._open(url, watchdog, route), route
+        except _ProxyLoginRejected:
+            self.routes.record_rejected_login(route)
+            raise
+        except (ssl.SSLCertVerificationError, Unreachable):
+            if not (others := [other for other in routes if other.roots != route.roots]):
+                raise
+        return await self._open_trusted(url, watchdog, others)
+
+    async def _open(self, url: RequestUrl, watchdog: ConnectWatchdog, route: WebRoute) -> Stream:
+        via = route.proxy_for(url)
         if via is None:
             stream = await self._dial(url.host, url.port, watchdog)
         else:
-            stream = await self._dial_proxy(via, url, watchdog)
+            stream = await self._dial_proxy(via, url, watchdog, route)
         watchdog.step_done()
-        return await self._start_tls(stream, url, url.host) if url.scheme == "https" else stream
+        return await self._start_tls(stream, url, url.host, route) if url.scheme == "https" else stream
 
     async def _dial(self, host: str, port: int, watchdog: ConnectWatchdog) -> Stream:
         addresses = await self._resolver.resolve(host)
@@ -219,13 +266,14 @@ class ConnectionPool:
         stream = await dial(addresses, port)
         return TcpStream(socket.socket(fileno=stream.socket.detach()))
 
-    async def _dial_proxy(self, via: str, url: RequestUrl, watchdog: ConnectWatchdog) -> Stream:
+    async def _dial_proxy(self, via: str, url: RequestUrl, watchdog: ConnectWatchdog, route: WebRoute) -> Stream:
         """Return a stream to the web proxy `via`. For HTTPS or SOCKS, the stream is a tunnel to `url`."""
         try:
             scheme, parts = _parse_proxy_url(via)
             host, port = split_host(parts.host)
-        except ValueError as error:
-            raise UpstreamRefused(url.name, f"invalid HTTP_PROXY or HTTPS_PROXY: {error}") from error
+        except ValueError:  # Its message may quote a part of the password.
+            reason = f"invalid {route.variable_for(url)}: it must be an http, https, socks5 or socks5h URL"
+            raise InvalidWebProxy(url.name, reason) from None
         stream = await self._dial(host, port or _PROXY_PORTS[scheme], watchdog)
         watchdog.step_done(by_host=False)
         if scheme.startswith("socks5"):
@@ -236,14 +284,14 @@ class ConnectionPool:
                 raise
             return stream
         if scheme == "https":
-            stream = await self._start_tls(stream, url, host)
+            stream = await self._start_tls(stream, url, host, route)
         if url.scheme == "https":
             await _tunnel(stream, url, proxy_authorization(via))
         return stream
 
-    async def _start_tls(self, stream: Stream, url: RequestUrl, host: str) -> Stream:
+    async def _start_tls(self, stream: Stream, url: RequestUrl, host: str, route: WebRoute) -> Stream:
         try:
-            context = self._tls_context(url.name)
+            context = self._tls_context(url.name, route)
             # Like crypto/tls, drop a trailing dot, which names in certificates do not have.
             secured = TlsStream(stream, context, host.rstrip("."))
             await secured.handshake()
@@ -252,15 +300,22 @@ class ConnectionPool:
             raise
         return secured
 
-    def _tls_context(self, name: str) -> ssl.SSLContext:
-        if self._context is None:
+    def _tls_context(self, name: str, route: WebRoute) -> ssl.SSLContext:
+        key = tuple((variable, path, _modified_at(path)) for variable, path in route.roots)
+        if key not in self._contexts:
             try:
-                self._context = client_context(self._environ, ["http/1.1"])
+                self._contexts[key] = client_context(route.applied_to(self._environ), ["http/1.1"])
             except OSError as error:
                 raise Unreachable(
                     name, f"cannot read SSL_CERT_FILE or SSL_CERT_DIR: {printable(str(error))}"
                 ) from error
-        return self._context
+        return self._contexts[key]
+
+
+def _modified_at(path: str) -> int | None:
+    with suppress(OSError):
+        return Path(path).stat().st_mtime_ns
+    return None
 
 
 def _parse_proxy_url(via: str) -> tuple[str, Url]:
@@ -291,5 +346,6 @@ async def _tunnel(stream: Stream, url: RequestUrl, authorization: bytes) -> None
     head = await connection.send_request(request)
     if not 200 <= head.status < 300:
         connection.close()
-        raise ConnectFailed(f"the HTTP proxy rejected CONNECT with status {head.status}")
+        kind = _ProxyLoginRejected if head.status == 407 else ConnectFailed
+        raise kind(f"the HTTP proxy rejected CONNECT with status {head.status}")
     connection.close_parser()

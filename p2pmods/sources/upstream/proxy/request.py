@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
     from p2pmods.sources.upstream.limits import ResourceKind
+    from p2pmods.sources.upstream.net.web_routes import WebRoute
     from p2pmods.sources.upstream.proxy.goauth import GoAuth
     from p2pmods.sources.upstream.proxy.hosts import UpstreamHost
     from p2pmods.sources.upstream.proxy.uplink import ZipPriority
@@ -55,6 +56,7 @@ class UpstreamRequest:
     is_signed: bool = False
     redirect_target: str | None = None  # the path and query of the last redirect in this attempt
     head: ResponseHead | None = None  # the response to this attempt, once it has arrived
+    route: WebRoute | None = None  # the route on which the upstream itself has responded, before any redirect
     uses_goauth: bool = False  # whether `goauth` provides its credentials
     may_renew_credentials: bool = False  # whether GOAUTH may still be asked for new credentials
     is_logged: bool = False  # whether the current wait has been logged

@@ -17,6 +17,7 @@ from p2pmods.store.datadir.fs import remove_tree
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
 
+    from p2pmods.sources.upstream.net.web_routes import WebRoute
     from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
 
 _PREFIX: Final = "vcs-"
@@ -38,6 +39,7 @@ class Checkout:
     idle_since: float = 0.0
     is_tainted: bool = False
     is_unconfirmed: bool = False  # see `Event.UNCONFIRMED`
+    web_route: WebRoute | None = None  # of the latest run in the node's own environment
     confirmed_tags: set[tuple[str, str]] = field(default_factory=set)  # see `check_clone`
     lock: trio.Lock = field(default_factory=trio.Lock)
 

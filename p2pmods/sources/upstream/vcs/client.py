@@ -37,6 +37,7 @@ from p2pmods.sources.upstream.errors import (
     UpstreamUnavailable,
 )
 from p2pmods.sources.upstream.limits import ResourceKind
+from p2pmods.sources.upstream.net.web_routes import Site, WebRoute, WebRoutes
 from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment, current_client_env, vcs_env_for
 from p2pmods.sources.upstream.vcs.checkouts import Checkout, Checkouts
 from p2pmods.sources.upstream.vcs.clone_check import check_clone, inspect_clones
@@ -147,6 +148,7 @@ class VersionControl:
         self._read_go_settings = settings
         self._node_url = node_url
         self._host_checker = host_checker
+        self._web_routes = WebRoutes(self._environ) if host_checker is None else host_checker.web_routes
         self._refusals: WeakKeyDictionary[ClientEnvironment, Refusals] = WeakKeyDictionary()
         self._handovers = Handovers()
         self._inspections = InspectionQueue(reachability)
@@ -296,7 +298,7 @@ class VersionControl:
         if client_env is None:
             if self._go is None:
                 raise UpstreamUnavailable(SOURCE, _NO_GO)
-            self._check_reachable(self._reachability, path)
+            self._check_reachable(self._reachability_for(path, None), path)
             with _left_to_command():
                 await self._run_checked(path, partial(self._host_guard.check, path))
         elif client_env.reachability.begin_attempt(path, now=started):
@@ -352,10 +354,7 @@ class VersionControl:
         arguments: list[str],
         go: Path | None = None,
     ) -> Completed:
-        host, reachability = (
-            _authority_for(checkout.path),
-            self._reachability if client_env is None else client_env.reachability,
-        )
+        host, reachability = _authority_for(checkout.path), self._reachability_for(checkout.path, client_env)
         async with self._limiter if client_env is None else client_env.limiter:
             started = trio.current_time()
             self._check_reachable(reachability, checkout.path)
@@ -363,8 +362,11 @@ class VersionControl:
             self._run_started_at[checkout] = started
             try:
                 start = partial(self._run_with_clones, checkout, client_env, arguments, go)
-                result = await (self._run_checked(checkout.path, start) if client_env is None else start())
-                await self._check_result(result, checkout, client_env)
+                if client_env is None:
+                    result = await self._run_on_any_route(checkout, start)
+                else:
+                    result = await start()
+                    await self._check_result(result, checkout, client_env)
             except UpstreamFailed as failure:
                 if isinstance(failure, Unresponsive):
                     pass  # already recorded by the code that raised it
@@ -375,8 +377,41 @@ class VersionControl:
                 raise
             finally:
                 self._run_started_at.pop(checkout, None)
-            reachability.succeeded(host, now=trio.current_time())
+            # The route may just have become that of background work.
+            self._reachability_for(checkout.path, client_env).succeeded(host, now=trio.current_time())
         return result
+
+    async def _run_on_any_route(self, checkout: Checkout, start: Callable[[], Awaitable[Completed]]) -> Completed:
+        """Run `go` in the node's own environment on one web route after another, until it reaches the host."""
+        site, checker = _site_of(checkout.path), self._host_checker
+
+        async def run(route: WebRoute) -> Completed:
+            checkout.web_route = route
+            result = await self._run_checked(checkout.path, start)
+            await self._check_result(result, checkout, None)
+            self._web_routes.record_success(site, route)
+            return result
+
+        routes = self._web_routes.candidates(site) if checker is None else await checker.routes_for_program(site)
+        for route in routes[:-1]:
+            try:
+                return await run(route)
+            except UpstreamUnavailable as error:
+                if checkout.is_tainted or isinstance(error, (Unresponsive, NeedsNewerGo)):
+                    raise
+        return await run(routes[-1])
+
+    def _reachability_for(self, path: str, client_env: ClientEnvironment | None) -> HostReachability:
+        if client_env is not None:
+            return client_env.reachability
+        if self._host_checker is None:
+            return self._reachability
+        return self._host_checker.reachability_for(_site_of(path))
+
+    def _own_environ(self, checkout: Checkout) -> Mapping[str, str]:
+        """Return the node's own environment, on the web route of the run in `checkout`."""
+        route = checkout.web_route or self._web_routes.candidates(_site_of(checkout.path))[0]
+        return route.applied_to(self._environ)
 
     def _check_reachable(self, reachability: HostReachability, path: str) -> None:
         """Raise Unresponsive if the circuit breaker for the host of module `path` is open."""
@@ -516,7 +551,7 @@ class VersionControl:
             return client_go_environment(checkout.directory, client_env.environ)
         return go_environment(
             checkout.directory,
-            self._environ,
+            self._own_environ(checkout),
             settings=settings,
             git_http=self._git_http,
             is_insecure=_is_insecure(checkout.path, settings),
@@ -615,7 +650,7 @@ class VersionControl:
         may_log_in = self._may_use_credentials if client_env is None else client_env.applies_to(checkout.path)
         private = (await self._read_settings(client_env)).get("GOPRIVATE", "")
         advice = "" if may_log_in else self._host_guard.login_advice(checkout.path, private)
-        environ = self._environ if client_env is None else client_env.environ
+        environ = self._own_environ(checkout) if client_env is None else client_env.environ
         failure = classify_error(text, str(checkout.directory), advice, environ)
         if client_env is not None and may_log_in and self._host_checker is not None:
             is_healthy = partial(self._host_checker.is_healthy, environ=client_env.environ)
@@ -644,6 +679,10 @@ def _open_download(file: Path, kind: ResourceKind) -> BinaryIO:
 
 def _is_insecure(path: str, settings: Mapping[str, str]) -> bool:
     return Patterns(settings.get("GOINSECURE", "")).matches(path)
+
+
+def _site_of(path: str) -> Site:
+    return Site(path.partition("/")[0])
 
 
 def _authority_for(path: str) -> str:

@@ -15,15 +15,14 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.system.programs import run_captured
 from p2pmods.go.gocmd.run_go import find_go, go_in_goroot, read_go_env
 from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.sources.upstream.net.web_routes import ROUTE_VARIABLES
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 _INHERITED_VARIABLES: Final = (
     "PATH",
-    *("HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "http_proxy", "https_proxy", "no_proxy"),
-    *("ALL_PROXY", "all_proxy"),  # read by Git, but not by `go`
-    *("SSL_CERT_FILE", "SSL_CERT_DIR", "GIT_SSL_CAINFO"),
+    *ROUTE_VARIABLES,
     *("SYSTEMROOT", "SYSTEMDRIVE", "COMSPEC", "PATHEXT", "WINDIR"),  # Windows programs need these to start
 )
 # A credential helper may read any variable, so with credentials only these are withheld: the node's own secrets, Go's

@@ -38,7 +38,7 @@ from p2pmods.sources.upstream.errors import (
     WrongMajorVersion,
 )
 from p2pmods.sources.upstream.net.internal_addresses import is_fake_address, is_internal_address, is_internal_name
-from p2pmods.sources.upstream.net.web_proxy import read_web_proxies
+from p2pmods.sources.upstream.net.web_routes import Site, WebRoutes
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -64,10 +64,11 @@ class InternalHostGuard:
         allowed: PathMatcher | None = None,
         *,
         environ: Mapping[str, str] | None = None,
+        routes: WebRoutes | None = None,
         resolve: Callable[[str], Awaitable[Iterable[str]]] | None = None,
     ) -> None:
         self._allowed = allowed or Patterns()
-        self._proxies = read_web_proxies(os.environ if environ is None else environ)
+        self._routes = routes or WebRoutes(os.environ if environ is None else environ)
         self._resolve = resolve or resolve_host
 
     def is_exempt(self, path: str) -> bool:
@@ -108,9 +109,13 @@ class InternalHostGuard:
 
     async def _check_host(self, scheme: str, host: str) -> None:
         _refuse_internal(host, [host])
-        is_proxied = scheme == "https" and self._proxies.proxy_for(scheme, host, None) is not None
+        is_proxied = scheme == "https" and self._is_always_proxied(host)
         if host and not is_proxied:
             _refuse_internal(host, await self._resolve(host))
+
+    def _is_always_proxied(self, host: str) -> bool:
+        site = Site(host)
+        return all(route.proxy_for(site) is not None for route in self._routes.candidates(site))
 
 
 def _refuse_internal(host: str, addresses: Iterable[str]) -> None:

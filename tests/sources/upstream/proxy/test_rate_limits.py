@@ -18,6 +18,7 @@ from p2pmods.base.errors import NotFound, Unavailable
 from p2pmods.sources.upstream.errors import Postponed, Unresponsive
 from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
+from p2pmods.sources.upstream.net.web_routes import WebRoute
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.proxy.response_classification import ResponseHead, retry_after
 from p2pmods.sources.upstream.sink import BytesSink
@@ -44,17 +45,19 @@ class Host:
             random_fraction=random.Random(1).random,
         )
         pool = self.client._pool
-        pool.acquire, pool.send_request, pool.release = self._nothing, self._respond, lambda *_: None
+        pool.acquire, pool.send_request, pool.release = self._acquire, self._respond, lambda *_: None
 
     async def _nothing(self, *_):
         return b""
 
-    async def _respond(self, *_):
+    async def _acquire(self, *_):
+        return SimpleNamespace(server="", route=WebRoute(), read_body_prefix=self._nothing, close=lambda: None)
+
+    async def _respond(self, connection, *_):
         now = trio.current_time()
         delay = self.limiter(self, now)
         (self.rejected if delay else self.accepted).append(now)
         await trio.sleep(0.05)
-        connection = SimpleNamespace(server="", read_body_prefix=self._nothing, close=lambda: None)
         headers = {"retry-after": str(math.ceil(delay))} if self.has_header else {}
         return connection, ResponseHead(429 if delay else 404, headers)
 

@@ -17,6 +17,7 @@ from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.proxy.uplink import MAX_DELAY
+from p2pmods.sources.upstream.proxy.url import parse_request_url
 from tests.privacy import allow_all
 
 BASE = "https://proxy.invalid"
@@ -36,7 +37,7 @@ class Link:
         )
         self.client._pool._open = self._open
 
-    async def _open(self, _url, watchdog):
+    async def _open(self, _url, watchdog, _route):
         self.connections += 1
         await trio.sleep(2 * self.round_trip)
         watchdog.step_done()
@@ -105,7 +106,9 @@ async def test_background_downloads_hardly_delay_a_command_and_then_finish(autoj
     others = [int(10 ** random.uniform(4, 6.7)) for _ in range(random.randint(4, 16))]
     alone = await Link(*shape).command(needed)
     link = Link(*shape, has_ranges=random.random() < 0.7)
-    link.client._host("proxy.invalid:443").concurrency.slots.resize(random.choice([4, 100]))
+    link.client._host(parse_request_url("https://proxy.invalid", "", {})).concurrency.slots.resize(
+        random.choice([4, 100])
+    )
     async with trio.open_nursery() as nursery:
         for size in others:
             nursery.start_soon(link.background, size)
@@ -118,7 +121,7 @@ async def test_background_downloads_hardly_delay_a_command_and_then_finish(autoj
 @pytest.mark.parametrize("slots", [1, 2, 4])
 async def test_queued_background_downloads_do_not_start_during_a_command_on_a_full_link(autojump_clock, slots):
     link = Link(5, 0.02)
-    link.client._host("proxy.invalid:443").concurrency.slots.resize(slots)
+    link.client._host(parse_request_url("https://proxy.invalid", "", {})).concurrency.slots.resize(slots)
     async with trio.open_nursery() as nursery:
         for _ in range(12):
             nursery.start_soon(link.background, 1_000_000)

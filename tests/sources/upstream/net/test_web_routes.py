@@ -1,0 +1,246 @@
+"""Each request takes the web proxy and the certificates of its own command."""
+
+from __future__ import annotations
+
+import os
+import ssl
+import sys
+from functools import partial
+
+import pytest
+import trio
+import trustme
+
+from p2pmods.base.concurrency.request_context import fail_fast
+from p2pmods.base.concurrency.singleflight import Singleflight
+from p2pmods.base.concurrency.waiting_clients import client_waits
+from p2pmods.base.errors import NotFound, Refused, Unavailable
+from p2pmods.cli.doctor.web_proxy import check_web_proxy
+from p2pmods.config.settings.load import load_config
+from p2pmods.node.control.health import Severity
+from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
+from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
+from p2pmods.sources.upstream.net.dial import NameResolver
+from p2pmods.sources.upstream.net.web_routes import CommandRoute
+from p2pmods.sources.upstream.proxy import pool
+from p2pmods.sources.upstream.proxy.client import ProxyClient
+from p2pmods.sources.upstream.sink import BytesSink
+from p2pmods.sources.upstream.vcs.client import VcsLimits, VersionControl
+from p2pmods.sources.upstream.vcs.errors import InternalHostGuard
+from p2pmods.testing.upstream import FakeUpstream
+from simulations import upstream_faults as faults
+from tests.privacy import allow_all
+from tests.sources.upstream.vcs.clients import resolve_nothing
+from tests.sources.upstream.vcs.metered_host import go
+
+DEAD = "http://ada:s3cret@127.0.0.1:9"
+
+needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs sh, SSL_CERT_FILE and inspected commands")
+
+
+class Network:
+    """An upstream and two web proxies. Each responds with its own name, or with the status in `statuses`."""
+
+    def __init__(self):
+        self.firewall = ""
+        self.statuses = {}
+        self.direct, self.office, self.vpn = map(self._server, ("direct", "office", "vpn"))
+        self.client = None
+
+    def _server(self, name):
+        async def respond(exchange):
+            await (faults.status(self.statuses[name]) if name in self.statuses else faults.body(name.encode()))(
+                exchange
+            )
+
+        server = FakeUpstream()
+        server.fault("/", respond)
+        return server
+
+    async def resolve(self, host):
+        if host != "127.0.0.1" and self.firewall == "drop":
+            await trio.sleep_forever()
+        if host != "127.0.0.1" and self.firewall == "reject":
+            raise OSError("no such host")
+        return ("127.0.0.1",)
+
+    def start_node(self, **saved):
+        self.saved = saved
+        self.url = f"http://proxy.example:{self.direct.port}"
+        limits = UpstreamLimits(unresponsive_timeout=60, connect_timeout=60)
+        self.client = ProxyClient(HostReachability(), clearance=allow_all, limits=limits, environ=saved, netrc={})
+
+    async def get(self, **options):
+        sink = BytesSink()
+        await self.client.fetch(self.url, "x/@v/list", ResourceKind.LIST, sink, has_fallback=True, **options)
+        return sink.getvalue().decode()
+
+    def shell(self, **environ):
+        return client_waits(started_at=trio.current_time(), web_route=CommandRoute.of(environ, self.saved))
+
+    async def command(self, **environ):
+        with self.shell(**environ), fail_fast():
+            return await self.get()
+
+
+@pytest.fixture
+async def net(monkeypatch):
+    network = Network()
+    monkeypatch.setattr(NameResolver, "resolve", network.resolve)
+    monkeypatch.setattr(pool, "DEFAULT_HEAD_START", 60)  # so that the order decides, even on a busy machine
+    monkeypatch.setattr("p2pmods.sources.upstream.proxy.exchange.OTHER_ROUTE_TIMEOUT", 60)
+    async with network.direct.running(), network.office.running(), network.vpn.running():
+        yield network
+        if network.client is not None:
+            network.client.close()
+
+
+async def test_each_shell_keeps_its_route_and_background_work_takes_the_last_one(net):
+    net.start_node(HTTP_PROXY=net.office.url)
+    assert await net.get() == "office"
+    for expected, environ in 2 * [
+        ("vpn", {"http_proxy": net.vpn.url}),
+        ("direct", {}),
+        ("office", {"HTTP_PROXY": net.office.url, "http_proxy": net.vpn.url}),
+        ("direct", {"HTTP_PROXY": net.vpn.url, "no_proxy": ".example"}),
+    ]:
+        assert await net.command(**environ) == expected
+        assert await net.get() == expected
+    assert [host.requests for host in net.client.statistics()] == [17]
+
+
+async def test_outage_on_one_route_affects_no_other(net):
+    net.start_node(HTTP_PROXY=DEAD)
+    with pytest.raises(Unavailable):
+        await net.get()
+    assert net.client.reachability.is_network_down
+    assert await net.command() == "direct"
+    with pytest.raises(Unavailable, match="http_proxy"):
+        await net.command(http_proxy=DEAD)
+    assert not net.client.reachability.has_outage
+    assert await net.get() == "direct"
+
+
+@pytest.mark.parametrize("firewall", ["drop", "reject", "block page"])
+async def test_editor_falls_back_to_the_saved_proxy_but_not_to_another_shells(net, monkeypatch, firewall):
+    monkeypatch.setattr(pool, "DEFAULT_HEAD_START", 0.01 if firewall == "drop" else 60)
+    net.firewall, net.statuses["direct"] = firewall, 403
+    net.start_node(HTTP_PROXY=net.office.url)
+    assert await net.command(HTTP_PROXY=net.vpn.url) == "vpn"
+    assert await net.command() == await net.command(NO_PROXY="localhost") == "office"
+
+
+async def test_host_in_no_proxy_is_never_requested_through_the_saved_proxy(net):
+    net.firewall = "reject"
+    net.start_node(HTTP_PROXY=net.office.url)
+    with pytest.raises(Unavailable):
+        await net.command(NO_PROXY="proxy.example")
+    assert not net.office.connections
+
+
+async def test_refusal_stands_if_the_fallback_is_dead(net):
+    net.statuses["direct"] = 403
+    net.start_node(HTTP_PROXY=DEAD)
+    with pytest.raises(Refused, match="403"):
+        await net.command()
+
+
+async def test_password_serves_only_background_work_and_only_until_it_is_rejected(net):
+    net.start_node()
+    log_in = partial(net.command, HTTP_PROXY=net.office.url.replace("//", "//ada:s3cret@"))
+    await log_in()
+    assert await net.get(anonymous=True) == "direct"
+    await log_in()
+    with client_waits(started_at=trio.current_time()):
+        assert await net.get() == "direct"
+    await log_in()
+    assert await net.get() == "office"
+    net.statuses["office"] = 407
+    with pytest.raises(Unavailable):
+        await log_in()
+    requests = len(net.office.requests)
+    assert await net.get() == "direct"
+    assert len(net.office.requests) == requests
+
+
+async def test_command_does_not_wait_for_work_on_another_route(net, nursery):
+    net.start_node()
+    flights = Singleflight(nursery, ())
+    with net.shell(HTTP_PROXY=DEAD):
+        work = flights.start("file", trio.sleep_forever)
+    with net.shell(HTTP_PROXY=DEAD):
+        assert flights.running("file") is work
+    with net.shell():
+        assert flights.running("file") is None
+
+
+def secure_server(ca_file):
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(ca_file)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("proxy.example").configure_cert(context)
+    return FakeUpstream(tls=context)
+
+
+@needs_linux
+@pytest.mark.slow
+@pytest.mark.parametrize("is_saved", [False, True])
+async def test_certificates_follow_the_command(net, tmp_path, is_saved):
+    right, wrong = str(tmp_path / "right.pem"), str(tmp_path / "wrong.pem")
+    trustme.CA().cert_pem.write_to_path(wrong)
+    async with secure_server(right).running() as server:
+        net.start_node(SSL_CERT_FILE=right if is_saved else wrong)
+        net.url = f"https://proxy.example:{server.port}"
+        with pytest.raises(NotFound):
+            await net.command(**{} if is_saved else {"SSL_CERT_FILE": right})
+        with pytest.raises(Unavailable, match="certificate"):
+            await net.command(SSL_CERT_FILE=wrong)
+
+
+@needs_linux
+@pytest.mark.slow
+async def test_git_gets_the_variables_of_the_command_or_else_the_saved_ones(net, tmp_path):
+    program = tmp_path / "go"
+    program.write_text(f'#!/bin/sh\necho "$HTTPS_PROXY,$all_proxy" >>{tmp_path}/log\necho \'{{"Version":"v1.0.0"}}\'')
+    program.chmod(0o700)
+    net.firewall = "reject"
+    net.start_node(HTTPS_PROXY=DEAD)
+    vcs = VersionControl(
+        program,
+        tmp_path / "vcs",
+        reachability=net.client.reachability,
+        limits=VcsLimits(),
+        hosts=InternalHostGuard(routes=net.client.web_routes, resolve=resolve_nothing),
+        environ=net.saved,
+        settings=lambda _: {},
+        host_checker=net.client.host_checker,
+    )
+    for environ in ({"HTTPS_PROXY": net.vpn.url, "all_proxy": net.office.url}, {}):
+        with net.shell(**environ):
+            await vcs.query("git.example/lib", "main")
+    assert (tmp_path / "log").read_text().split() == [f"{net.vpn.url},{net.office.url}", f"{DEAD},"]
+
+
+@needs_linux
+@pytest.mark.go
+@pytest.mark.slow
+async def test_node_takes_the_web_proxy_of_a_go_command(net, world, tmp_path):
+    async with world.node(upstream="http://proxy.example", environ={"HTTP_PROXY": DEAD}) as node:
+        net.firewall, net.statuses["office"] = "reject", 404
+        environ = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "GOPROXY": str(node.http.base_url)}
+        await go({**environ, "http_proxy": net.office.url}, "list", "-m", "-e", "example.org/lib@latest")
+    assert "http://proxy.example/example.org/lib/@v/list" in net.office.requests
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("proxy", [DEAD, "http://ada:s3cret/@127.0.0.1:9"])
+def test_doctor_names_the_variable_without_its_password(tmp_path, monkeypatch, proxy):
+    monkeypatch.setattr("p2pmods.base.logs.discard_logs", lambda: None)
+    config = load_config({"data": str(tmp_path), "upstream": "https://proxy.example"}, {}, lambda: None)
+    (finding,) = check_web_proxy(config, {"https_proxy": proxy, "HOME": str(tmp_path)}, {})
+    assert finding.severity is Severity.FAILED
+    assert "https_proxy" in finding.text
+    assert "s3cret" not in repr(finding)
+    (finding,) = check_web_proxy(config, {}, {"HTTPS_PROXY": proxy})
+    assert finding.severity is not Severity.FAILED
+    assert "HTTPS_PROXY" in finding.text
