@@ -210,10 +210,10 @@ class Exchanges:
     async def _send_on(
         self, connection: RoutedConnection, request: UpstreamRequest, url: RequestUrl, watchdog: ConnectWatchdog
     ) -> tuple[RoutedConnection, ResponseHead]:
-        data = request.encode(url, connection.route.forwarding_proxy_for(url))
+        encode = partial(request.encode, url)
         with self._deadline(request, self._limits.response_timeout):
             connection, head = await self._pool.send_request(
-                connection, url, data, watchdog, request.host, partial(self.check_clearance, request)
+                connection, url, encode, watchdog, request.host, partial(self.check_clearance, request)
             )
         if head.status == 407:
             self._pool.routes.record_rejected_login(connection.route)

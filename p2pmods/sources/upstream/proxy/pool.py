@@ -108,7 +108,7 @@ class ConnectionPool:
         self,
         connection: RoutedConnection,
         url: RequestUrl,
-        request: bytes,
+        encode: Callable[[str | None], bytes],
         watchdog: ConnectWatchdog,
         host: UpstreamHost,
         check_clearance: Callable[[], None],
@@ -117,7 +117,8 @@ class ConnectionPool:
 
         The caller must `release` that connection. The other end of an idle connection may be gone, so if a reused
         `connection` is slow to respond, a hedged request on a new connection races it. Raises ConnectionLost and the
-        errors of `connect`. `check_clearance` is called before each write, and may raise Withheld.
+        errors of `connect`. `check_clearance` is called before each write, and may raise Withheld. `encode`
+        returns the request for a forwarding web proxy, or for None.
         """
 
         async def send_on(chosen: RoutedConnection) -> ResponseHead:
@@ -126,7 +127,7 @@ class ConnectionPool:
             except Withheld:
                 self.release(url, chosen)
                 raise
-            return await chosen.send_request(request)
+            return await chosen.send_request(encode(chosen.route.forwarding_proxy_for(url)))
 
         if connection.is_new:
             return connection, await send_on(connection)
@@ -137,8 +138,7 @@ class ConnectionPool:
 
         async def on_new() -> _Response:
             async with host.hedge_limiter:
-                # The bytes of a plain HTTP request depend on its route.
-                new = await self.connect(url, watchdog, [connection.route] if url.scheme == "http" else ())
+                new = await self.connect(url, watchdog)
                 head = await send_on(new)
             if head.status in THROTTLING_STATUSES:  # this says nothing about the reused connection
                 new.close()
