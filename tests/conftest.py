@@ -151,6 +151,14 @@ def _unset_ci(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("CI", raising=False)
 
 
+@pytest.fixture(autouse=True)
+def _unset_web_proxy(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Unset the developer's web proxy, through which `doctor` would send a request."""
+    if not request.node.get_closest_marker("live"):
+        for name in ("HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy"):
+            monkeypatch.delenv(name, raising=False)
+
+
 @pytest.fixture(scope="session")
 def _substitute_home(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return create_home(tmp_path_factory.mktemp("substitute-home"))

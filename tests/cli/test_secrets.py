@@ -50,7 +50,7 @@ COMMANDS = (
 def _own_settings(home: Path, go_command: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setenv("P2PMODS_DATA", str(home / "data"))
     monkeypatch.setenv("GOFLAGS", "")
-    monkeypatch.setenv("HTTPS_PROXY", "http://ada:hunter2@proxy.corp.example:8080")
+    monkeypatch.setenv("HTTPS_PROXY", "http://ada:hunter2@127.0.0.1:9")
     with socket.socket() as reserved:  # Reserve a port on which nothing listens.
         reserved.bind(("127.0.0.1", 0))
         monkeypatch.setenv("P2PMODS_LISTEN", f"127.0.0.1:{reserved.getsockname()[1]}")
