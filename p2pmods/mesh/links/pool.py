@@ -340,10 +340,11 @@ class Links:
 
         Call this after a sleep or a network change, when links may have died without notice.
         """
-        log.info("closing peer connections", reason=reason)
-        for link in self.table:
-            if not keep(link.local_host):
-                link.end(reason)
+        closing = [link for link in self.table if not keep(link.local_host)]
+        if closing:
+            log.info("closing peer connections", reason=reason)
+        for link in closing:
+            link.end(reason)
 
     def keep_only(self, nodes: frozenset[str], reason: str) -> None:
         """Allow links only to `nodes` from now on, and close all others."""
