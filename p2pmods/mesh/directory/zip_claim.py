@@ -35,6 +35,7 @@ from p2pmods.protocol.directory.claimant import (
 from p2pmods.protocol.directory.home_selection import ClaimContext, WantedZip
 from p2pmods.protocol.directory.messages import FAILED as GIVEN_UP
 from p2pmods.protocol.directory.messages import NO_UPSTREAM, Capabilities, Holding, Stop
+from p2pmods.protocol.directory.slow_peer import Progress, SlowPeerLimits
 from p2pmods.sources.upstream.errors import Unreachable
 
 if TYPE_CHECKING:
@@ -68,7 +69,14 @@ class ClaimDriver:
     swarm then has the real outcome.
     """
 
-    def __init__(self, module: str, machine: Claimant, directory: DirectoryClient, nursery: trio.Nursery) -> None:
+    def __init__(
+        self,
+        module: str,
+        machine: Claimant,
+        directory: DirectoryClient,
+        nursery: trio.Nursery,
+        limits: SlowPeerLimits,
+    ) -> None:
         self.outcome = FAILED
         self.is_passed_on = False
         self._module = module
@@ -81,6 +89,10 @@ class ClaimDriver:
         self._is_upstream = False  # whether the latest choice is the upstream
         self._is_obtained = False
         self._is_over = False
+        self._limits = limits
+        self._progress = Progress(limits, now=trio.current_time())
+        self._keep: Callable[[Progress], bool] | None = None
+        self._is_kept = False
 
     async def run(self) -> None:
         """Run the machine's timers until the claim is over.
@@ -119,9 +131,30 @@ class ClaimDriver:
             else:
                 self.outcome, self._is_obtained = _outcome(source), True
 
+    @contextmanager
+    def keeping_if(self, keep: Callable[[Progress], bool]) -> Iterator[None]:
+        """Call `keep` before the block's transfer is canceled for the upstream. If true, only a stall cancels it."""
+        self._progress, self._keep = Progress(self._limits, now=trio.current_time()), keep
+        try:
+            yield
+        finally:
+            self._keep = None
+
+    def _try_keep(self) -> bool:
+        """End the claim without its transfer, if that is to be kept. Should it fail, the upstream is next."""
+        if self._keep is None or self._scope.cancel_called or not self._keep(self._progress):
+            return False
+        self.leave(is_blameless=True)
+        self._next, self._is_kept = GoUpstream(None), True
+        self._scope.deadline = self._progress.due
+        return True
+
     def received(self, count: int) -> None:
         """Record that `count` bytes have arrived from a peer."""
         self._machine.received(count, now=trio.current_time())
+        self._progress.received(count, now=trio.current_time())
+        if self._is_kept:
+            self._scope.deadline = self._progress.due
 
     def complete(self) -> None:
         """Record that the last byte has arrived from a peer, and that the zip is being verified."""
@@ -213,6 +246,8 @@ class ClaimDriver:
     def _carry_out(self, actions: Sequence[ClaimAction]) -> None:
         if self._is_over:
             return
+        if any(isinstance(action, GoUpstream) for action in actions) and self._try_keep():
+            return
         self._directory.tell_soon(actions)
         for action in actions:
             if isinstance(action, Ask):
@@ -267,7 +302,7 @@ class OpenClaims:
         machine = Claimant(wanted, self._context, now=trio.current_time())
         failure: Exception | None = None
         async with trio.open_nursery() as nursery:
-            claim = ClaimDriver(str(module), machine, self._directory, nursery)
+            claim = ClaimDriver(str(module), machine, self._directory, nursery, self._context.receive_rate.limits)
             self._claims[key] = claim
             nursery.start_soon(claim.run)
             if self._is_closed:

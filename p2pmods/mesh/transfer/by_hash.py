@@ -22,7 +22,8 @@ from p2pmods.mesh.links.clearance import ask_about_cleared
 from p2pmods.mesh.messages import FindFor
 from p2pmods.mesh.transfer.piece_client import retry_while_busy
 from p2pmods.mesh.transfer.receiver import ByteSink, read_file
-from p2pmods.mesh.transfer.slow_transfer import abort_if_slow
+from p2pmods.mesh.transfer.slow_sources import SlowSources
+from p2pmods.mesh.transfer.slow_transfer import receive_or_keep
 from p2pmods.protocol.transfer import bitfield
 from p2pmods.protocol.transfer.messages import KINDS, MAX_QUERIED_FILES, FileHead, GetByHash, Have, WhichByHash
 
@@ -81,21 +82,24 @@ class HashClient:
         Raise PeerError if no peer delivers the file, and StoreError if it cannot be written.
         """
         request = GetByHash(key.module.path, key.module.version, KINDS.index(key.kind), digest)
+        slow = SlowSources.of(key)
         try:
-            response = await race(self._attempts(request, exclude, allow_relay), close=_discard)
+            response = await race(self._attempts(request, slow.avoided.union(exclude), allow_relay), close=_discard)
         except NoResult:
             raise PeerError("", "no peer has a file with the hash in go.sum") from None
         if not isinstance(response.message, FileHead):
             await response.discard()
             raise PeerError(response.node_id, "unexpected response to a request by hash")
 
-        def received(count: int) -> None:
-            extend_timeout(count)
-            if on_received is not None:
-                on_received(count)
+        async def receive(extend_timeout: Callable[[int], None]) -> None:
+            def received(count: int) -> None:
+                extend_timeout(count)
+                if on_received is not None:
+                    on_received(count)
 
-        with abort_if_slow(self._rate, response.node_id) as extend_timeout:
             await read_file(response, sink, self._by_peer, str(key.module), received, self._limits)
+
+        await receive_or_keep(self._rate, response.node_id, slow, receive)
         self._holders.record_delivery(response.node_id)
         return response.node_id
 

@@ -39,6 +39,7 @@ class PieceBuffer:
     def __init__(self, storage: PieceStorage, gate: StreamingGate) -> None:
         self.storage = storage
         self.gate = gate
+        self.provider: str | None = None  # the one that is sending, if several are tried in turn
         self._hashes: dict[int, bytes] = {}  # the SHA-256 of each piece that has arrived
         self._in_order = 0  # the number of bytes written in order
 

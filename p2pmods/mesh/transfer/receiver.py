@@ -96,7 +96,7 @@ class ZipReceiver:
         buffer.restart()
         for holder in holders:
             wanted = GetFile(key.module.path, key.module.version, KINDS.index(key.kind), buffer.size, holder.sha256)
-            before = buffer.size
+            before, buffer.provider = buffer.size, holder.node
             try:
                 sender = await self._receive(holder.node, wanted, buffer, received)
             except PeerError as error:

@@ -12,7 +12,7 @@ Instead, each source has a time budget of 3 s, which runs down in real time:
 
 When the budget runs out, the source is too slow, unless a home gives a reason to keep waiting for it (see
 `SlowPeerDetector.extend_for_confirmed`). A transfer without a claim has no home to ask, so it starts with a budget of
-15 s. In addition, a claim as a whole has a `ClaimDeadline`.
+15 s. In addition, a claim as a whole has a `ClaimDeadline`. A source that may be the only one needs just `Progress`.
 """
 
 from __future__ import annotations
@@ -51,6 +51,8 @@ class SlowPeerLimits:
     slow_uplink_ttl: float = 60.0  # how long this node's upstream counts as slow after it was measured as slow
     claim_budget: float = 120.0  # the time budget of a whole claim, whatever its sources do
     min_claim_rate: int = 16 << 10  # the rate that one zip must sustain to keep its claim's budget from running down
+    min_progress_rate: int = 1 << 10  # what the only source must send; less is a trickle that would never end
+    progress_budget: float = 60.0  # the most that it can earn, for the pauses in which it sends other zips
     # Divides both minimum rates in crowd mode, where a hundred nodes share the Wi-Fi for upstream downloads too.
     crowd_rate_divisor: int = 8
     max_claim_extension: float = 3600.0  # the most by which a claim's deadline is extended: 500 MiB at 1.2 Mbit/s
@@ -198,6 +200,23 @@ class SlowPeerDetector:
     def _extend_until(self, now: float, until: float) -> bool:
         self._due, self._extended_until = max(self._due, now), max(self._extended_until, until)
         return now < until
+
+
+class Progress:
+    """The bytes of one transfer. At the time `due`, it has stalled unless more arrive."""
+
+    def __init__(self, limits: SlowPeerLimits, *, now: float) -> None:
+        self.due = now + limits.max_stall
+        self._limits = limits
+        self._started = now
+        self._count = 0
+
+    def received(self, count: int, *, now: float) -> None:
+        self._count += count
+        self.due = min(self.due + count / self._limits.min_progress_rate, now + self._limits.progress_budget)
+
+    def rate(self, *, now: float) -> float:
+        return self._count / (now - self._started) if now > self._started else 0.0
 
 
 class ClaimDeadline:

@@ -17,7 +17,8 @@ If the request has a GOPROXY list of its own, the entries before the upstream co
 shows whether the path may be sent to anyone else.
 
 Peers get a head start, not a monopoly: if they keep clients waiting, `teammates` and `home` run the two sources
-that follow them in parallel (see `peers/head_start.py`).
+that follow them in parallel (see `peers/head_start.py`). If those fail, a slow peer goes on sending, and a rival
+search tries all other sources (see `mesh/transfer/slow_sources.py`).
 
 The first pass through either table is fail-fast: it gives up on an unresponsive upstream early, so that peers
 can help during an outage. If no peer has the file, the connection may only be slow, so the `slow_` tables then wait
@@ -62,6 +63,7 @@ from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.policy.marks import UPSTREAM_STATES, VersionRefused
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.mesh.transfer.slow_sources import SlowSources
 from p2pmods.proxy.fetch.peers.by_hash import download_by_hash
 from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.fetch.search import Search, SourceOutcome, Sources
@@ -75,7 +77,7 @@ from p2pmods.proxy.ingest.fetch_result import (
 )
 from p2pmods.proxy.ingest.private_module_verifier import USE_GO_SUM
 from p2pmods.sources.upstream.errors import Abandoned, PolicyRefusal, Unreachable, Unresponsive
-from p2pmods.sources.upstream.goproxy_list import fails_go_too
+from p2pmods.sources.upstream.goproxy_list import UpstreamState, fails_go_too
 from p2pmods.sources.upstream.prefix_search import is_redundant_probe
 from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.store.trust.evidence import SourceKind
@@ -105,7 +107,7 @@ def local_sources(search: Search) -> SourceTable:
 
 def team_sources(search: Search) -> SourceTable:
     """Yield the sources of a private module that a team shares."""
-    yield _source(search.running_search)
+    yield from _other_searches(search)
     yield _source(search.teammates, is_fail_fast=True)
     yield _source(search.bucket)
     yield _source(search.origin, is_fail_fast=True)
@@ -125,7 +127,7 @@ def default_sources(search: Search) -> SourceTable:
     home grants the lease. The three sources before it are only for metadata.
     """
     yield _source(search.neighbors_during_outage)
-    yield _source(search.running_search)
+    yield from _other_searches(search)
     yield _source(search.metadata_cache, is_fail_fast=True, head_start=search.limits.upstream_head_start)
     yield _source(search.providers_before_bucket)
     yield _source(search.bucket_metadata)
@@ -146,7 +148,13 @@ def slow_default_sources(search: Search) -> SourceTable:
 
 
 def last_sources(search: Search) -> SourceTable:
-    yield _source(search.peer_download)
+    if not SlowSources.of(search.request.key).is_rival:  # It is repeated anyway.
+        yield _source(search.peer_download)
+
+
+def _other_searches(search: Search) -> SourceTable:
+    if not SlowSources.of(search.request.key).is_rival:  # It would wait for the search that it is to overtake.
+        yield _source(search.running_search)
 
 
 def _source(
@@ -439,13 +447,27 @@ class Fetcher:
         """Go through the tables, and pass the outcome to the searches that wait for this one."""
         outcome = None
         try:
-            if self._is_shared(search.request.key):
-                outcome = await self._search_team_tables(search)
-            else:
-                outcome = await self._search_default_tables(search)
+            outcome = await self._search_tables(search)
         finally:
             search.finish(outcome)
         return outcome or Unavailable("search", "no source could be tried")
+
+    async def _search_tables(self, search: Search, rival_of: SlowSources | None = None) -> SourceOutcome:
+        key = search.request.key
+        tables = self._search_team_tables if self._is_shared(key) else self._search_default_tables
+        if self._peers is None or key.kind is not FileKind.ZIP:
+            return await tables(search)
+
+        def is_upstream_failing() -> bool:
+            state = self._upstream.state
+            has_failed = search.upstream_error is not None or self._upstream.may_be_failing(key.module.path)
+            return has_failed or state.is_down or state is UpstreamState.DEGRADED
+
+        async def rival() -> SourceOutcome:
+            return await self._search_tables(Search(self._sources, search.request), slow)
+
+        slow = SlowSources(key, is_upstream_failing, rival_of)
+        return await slow.run(partial(tables, search), rival)
 
     async def _search_team_tables(self, search: Search) -> SourceOutcome:
         outcome = await race_outcomes(team_sources(search), SourceError)

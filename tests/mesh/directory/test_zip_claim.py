@@ -15,6 +15,7 @@ from p2pmods.mesh.directory.zip_claim import ClaimDriver
 from p2pmods.protocol.directory.actions import Ask, Tell
 from p2pmods.protocol.directory.claimant import CancelTransfers, ClaimState, FetchFrom, GoUpstream
 from p2pmods.protocol.directory.messages import Stop
+from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -70,7 +71,7 @@ class ClaimHarness:
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.machine, self.directory = FakeMachine(), FakeDirectory()
-        self.claim = ClaimDriver("m@v1", self.machine, self.directory, nursery)  # type: ignore[arg-type]
+        self.claim = ClaimDriver("m@v1", self.machine, self.directory, nursery, SlowPeerLimits())  # type: ignore[arg-type]
         self.attempts: list[ZipSource] = []
         self.ended: list[ZipSource] = []
         self.nursery = nursery
@@ -255,7 +256,7 @@ async def test_bytes_and_stops_reach_the_machine(autojump_clock: MockClock, case
 async def test_failure_of_a_replaced_source_is_not_blamed_on_the_next() -> None:
     first, second, lost = FetchFrom((), (b"first",)), FetchFrom((), (b"second",)), []
     machine = SimpleNamespace(lost=lambda now: lost.append(now) or [])
-    claim = ClaimDriver("m", machine, SimpleNamespace(tell_soon=lambda _: None), None)
+    claim = ClaimDriver("m", machine, SimpleNamespace(tell_soon=lambda _: None), None, SlowPeerLimits())
     claim._carry_out([first])
     with claim.trying(await claim.next_source()):
         claim._carry_out([second])

@@ -26,6 +26,7 @@ import trio
 from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.errors import P2pmodsError, PeerError, SourceError
 from p2pmods.mesh.directory.keys import key_of_file
+from p2pmods.mesh.transfer.slow_sources import SlowSources
 from p2pmods.protocol.directory.claimant import FetchFrom, GoUpstream, StreamFromFetcher
 from p2pmods.protocol.directory.lease import PROGRESS_TTL
 from p2pmods.protocol.directory.messages import Holding
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.transfer.incoming_files import IncomingFile
     from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
+    from p2pmods.protocol.directory.slow_peer import Progress
     from p2pmods.proxy.fetch.peers.client import PeerFetcher
     from p2pmods.proxy.fetch.peers.head_start import Contest
     from p2pmods.proxy.ingest.fetch_result import FetchResult
@@ -162,15 +164,19 @@ class ClaimChain:
             if any(self._passes_over(mesh, node) for node in _senders(source)):  # Only a link reveals a VPN.
                 attempt.cancel()
 
+        def keep(progress: Progress) -> bool:
+            return slow.keep(_senders(source) if buffer.provider is None else [buffer.provider], progress)
+
+        slow, buffer.provider = SlowSources.of(self.key), None
         while True:
-            nearby = {node for node in _senders(source) if not self._passes_over(mesh, node)}
+            nearby = {node for node in _senders(source) if not self._passes_over(mesh, node)} - slow.avoided
             if not nearby:
                 if isinstance(source, StreamFromFetcher):
                     claim.abandon()  # A complaint would take the lease from a fetcher that does nothing wrong.
-                raise PeerError("", "it is available only over a VPN")
+                raise PeerError("", "it is available only over a VPN or from a slow peer")
             if isinstance(source, FetchFrom):
                 source = replace(source, holders=tuple(item for item in source.holders if item.node in nearby))
-            with trio.CancelScope() as attempt:
+            with trio.CancelScope() as attempt, claim.keeping_if(keep):
                 return await self.peers.receive_zip(mesh, self.key, source, claim, buffer, self.contest, on_progress)
 
     async def _pass_on(
