@@ -56,6 +56,7 @@ def build_upstream(context: NodeContext, core: CoreParts) -> UpstreamParts:
         reachability,
         limits=context.limits.upstream,
         clearance=partial(may_request, core.privacy),
+        network=core.network,
         environ=environ,
         goauth=partial(core.go_settings.get, "GOAUTH"),
         public_peers=core.swarms.may_serve_strangers,

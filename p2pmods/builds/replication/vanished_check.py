@@ -19,6 +19,7 @@ import time
 import zlib
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import structlog
@@ -145,7 +146,7 @@ class VanishedCheck:
             self._failures = {name: tried for name, tried in self._failures.items() if name in self._plan.upcoming}
         if due := self._due():
             with working_for(FetchPurpose.BACKGROUND):
-                await self._check_all(due)
+                await self.network.while_allowed(Purpose.PROBE, partial(self._check_all, due))
             await trio.to_thread.run_sync(self.store.zip_checks.flush)
 
     def _may_probe(self) -> bool:

@@ -99,7 +99,7 @@ class Abandoned(UpstreamUnavailable):
 
 
 class Postponed(UpstreamUnavailable):
-    """No command needs the request, and the host has recently responded with 429."""
+    """No command needs the request, and the host has recently responded with 429 or the connection is metered."""
 
 
 class Withheld(UpstreamUnavailable):

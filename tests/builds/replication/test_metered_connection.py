@@ -6,9 +6,13 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from p2pmods.base.concurrency.request_context import FetchPurpose
+from p2pmods.base.errors import FailureVerdict
 from p2pmods.config.settings import network_policy
 from p2pmods.config.values.values import DiskLimit
 from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.proxy.fetch.request import FetchRequest
+from p2pmods.proxy.ingest.fetch_result import FetchFailed
 from tests.builds.projects.samples import add_project, wait_summary
 from tests.builds.replication.replicas import GADGET, evict_quickly, has, wait_kept
 from tests.config.conditions import set_conditions
@@ -68,3 +72,13 @@ async def test_a_zip_that_nobody_needs_is_evicted_without_a_probe(world, start_m
     await ann.node.fetcher.wait_committed()
     await wait_until(lambda: not has(ann, WIDGET, "zip"))
     assert len(world.upstream.requests) == 1
+
+
+async def test_a_postponed_download_is_neither_missing_nor_an_outage(world, start_metered):
+    key = FileKey(world.publish(), FileKind.ZIP)
+    ann = await start_metered()
+    with pytest.raises(FetchFailed) as failure:
+        await ann.node.fetcher.get(FetchRequest(key, purpose=FetchPurpose.BACKGROUND))
+    assert (failure.value.verdict, len(world.upstream.requests)) == (FailureVerdict.UNAVAILABLE, 0)
+    assert not ann.node.upstream.may_be_failing(WIDGET.path)
+    assert (await ann.get(key)).status_code == 200

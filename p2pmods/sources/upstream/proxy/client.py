@@ -33,6 +33,7 @@ from p2pmods.base.concurrency.waiting_clients import (
 )
 from p2pmods.base.errors import NotFound, printable
 from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.config.settings.network_policy import NetworkPolicy
 from p2pmods.go.gomod.gosumdb import PUBLIC_NAME
 from p2pmods.go.gomod.server_url import parse_url
 from p2pmods.sources.upstream.clearance import Clearance, names_no_module
@@ -106,6 +107,7 @@ class ProxyClient:
         *,
         limits: UpstreamLimits,
         clearance: Clearance = names_no_module,
+        network: NetworkPolicy | None = None,
         environ: Mapping[str, str] | None = None,
         goauth: Callable[[], str] = str,
         netrc: Mapping[str, Headers] | None = None,
@@ -125,6 +127,7 @@ class ProxyClient:
         self._pool = ConnectionPool(environ, self.limits.idle_timeout)
         self.web_routes = self._pool.routes
         self.uplink = Uplink()
+        self._network = network or NetworkPolicy()
         self.download_pacer = Pacer()
         self.lookup_pacer = Pacer()
         self.host_checker = HostChecker(self._pool, reachability, self.limits)
@@ -228,7 +231,7 @@ class ProxyClient:
         reachability = self.host_checker.reachability_for(url)
         _raise_if_circuit_open(url, reachability.retry_delay(url.authority, now=trio.current_time()))
         self._add_host_to_pacer(request)
-        postpone_if_paused(request)
+        postpone_if_paused(request, self._network)
         with self.uplink.in_use():
             if kind is ResourceKind.ZIP and not isinstance(transfer, RangeProbe):
                 request.priority = ZipPriority(self.uplink)
@@ -462,7 +465,7 @@ class ProxyClient:
             try:
                 async with request.host.concurrency.slots:
                     request.check_priority()
-                    postpone_if_paused(request)
+                    postpone_if_paused(request, self._network)
                     with _noting_throttling(request, retries):
                         await self._attempt(request)
             except Retryable as retryable:

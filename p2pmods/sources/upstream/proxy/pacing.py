@@ -45,7 +45,8 @@ MAX_POLL_INTERVAL: Final = 1.0
 _prepaid: Final[ContextVar[set[Allowance] | None]] = ContextVar("prepaid", default=None)
 
 
-def _is_background() -> bool:
+def is_background() -> bool:
+    """Return whether the calling task belongs to a background job, which a command may have joined since."""
     return _prepaid.get() is not None or current_context().purpose is FetchPurpose.BACKGROUND
 
 
@@ -96,7 +97,7 @@ class Allowance:
         prepaid = _prepaid.get()
         if prepaid is not None and self in prepaid:
             prepaid.remove(self)
-        elif _is_background() or (self.is_slowed and not self.delay()):
+        elif is_background() or (self.is_slowed and not self.delay()):
             self.add_tokens(-1)
 
     def record_accepted(self, *, sent_at: float) -> None:
@@ -158,7 +159,7 @@ class Pacer:
     @property
     def has_room(self) -> bool:
         """Whether the calling task may now start work that it can do without, such as a guess."""
-        return not any(host.delay() for host in self.hosts if host.is_slowed or _is_background())
+        return not any(host.delay() for host in self.hosts if host.is_slowed or is_background())
 
     @asynccontextmanager
     async def turn(self, *, unless: Callable[[], bool] = lambda: False) -> AsyncIterator[None]:

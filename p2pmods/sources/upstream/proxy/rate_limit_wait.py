@@ -15,10 +15,12 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.base.concurrency.request_context import current_context, is_fail_fast
-from p2pmods.base.concurrency.waiting_clients import has_waiting_client, record_personal_failure
+from p2pmods.base.concurrency.waiting_clients import current_waiters, has_waiting_client, record_personal_failure
+from p2pmods.config.settings.network_policy import NetworkPolicy, Purpose
 from p2pmods.sources.upstream.errors import Postponed, RateLimited, UpstreamUnavailable
 from p2pmods.sources.upstream.limits import ResourceKind
 from p2pmods.sources.upstream.net.circuit_breaker import needs_answer
+from p2pmods.sources.upstream.proxy.pacing import is_background
 from p2pmods.sources.upstream.proxy.transfer import RangeProbe
 
 if TYPE_CHECKING:
@@ -32,10 +34,17 @@ PATIENCE_FACTOR: Final = 1.25  # of the longest Retry-After, which need not come
 POLL_INTERVAL: Final = 0.25  # seconds between checks of whether a command still needs the request
 
 
-def postpone_if_paused(request: UpstreamRequest) -> None:
+def postpone_if_paused(request: UpstreamRequest, network: NetworkPolicy) -> None:
     """Raise Postponed if the request must not be sent now. A command may rely on a probe without waiting for it."""
-    if request.host.allowance.pause and not isinstance(request.transfer, RangeProbe):
+    if isinstance(request.transfer, RangeProbe):
+        return
+    if request.host.allowance.pause:
         postpone_if_optional(request)
+    if is_background() and (problem := network.problem(Purpose.BACKGROUND)) is not None:
+        waiters = current_waiters()
+        if waiters is None or not waiters.is_needed():
+            record_personal_failure()
+            raise Postponed(request.url.name, f"postponed because {problem.text}")
 
 
 def postpone_if_optional(request: UpstreamRequest) -> None:
