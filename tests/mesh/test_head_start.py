@@ -121,3 +121,13 @@ async def test_canceled_claim_is_not_counted_as_a_download(cluster):
             scope.cancel()
             await trio.sleep_forever()
     assert not any(claims.outcomes.values())
+
+
+async def test_only_a_teammate_that_ignores_probes_is_silent(cluster):
+    ann, bob = await start_linked(cluster, "ann", "bob")
+    mesh, probes = bob.node.mesh, bob.node.fetcher._peers.fetcher.activity
+    assert not probes.is_team_silent(mesh, WIDGET)
+    await wait_until(lambda: probes._probes[ann.node_id].ended_at < trio.current_time() - activity.MIN_SILENCE)
+    assert not probes.is_team_silent(mesh, WIDGET)
+    silence(ann.node.mesh, Lookup)
+    await wait_until(lambda: probes.is_team_silent(mesh, WIDGET))

@@ -253,7 +253,8 @@ class Search:
             return None  # Replication decides for itself when a search of the team is worthwhile.
         self._sources.block_check.start(self._key)
         await mesh.zip_claims.wait_warmed_up()
-        contest = Contest(link=self._sources.upstream.link(self._key.module.path))
+        is_silent = partial(peers.fetcher.activity.is_team_silent, mesh, self._key.module)
+        contest = Contest(link=self._sources.upstream.link(self._key.module.path), is_silent=is_silent)
         ask = partial(self._from_teammates, peers.private_modules, mesh, contest, is_last_resort=is_last_resort)
         from_teammates = partial(self._unless_redundant, ask)
         return await peers.delay_account.run(contest, from_teammates, partial(self._hedge, contest, self.origin))

@@ -63,6 +63,7 @@ class Case:
     mbit: int = 100
     teammate: Teammate | None = None
     preparation: str = ""
+    route: str = "node"  # For private modules.
     until_quiet: bool = False
     requests_per_minute: int = 0  # What each upstream host allows a machine, or 0 for no limit.
 
@@ -96,6 +97,7 @@ _LOAD: Final = replace(_BUILD, steps=(Step("go list -deps ./cmd/caddy", Allowanc
 _GET_OLD_TAG: Final = f"go get {PRIVATE_MODULE}@{OLD_TAG}"
 _LIST_UPDATES: Final = Step("go list -m -u all", Allowance(extra=0.7))
 _ONE_SECOND: Final = Allowance(extra=1)
+_LID_PRIVATE: Final = Case(_SMALL, (Step(_GET_OLD_TAG, Allowance(1.2)),), 20, teammate=Teammate.LID_CLOSED)
 
 
 def _cold_cases(suffix: str, round_trip: int, target: Allowance, teammate: Teammate | None = None) -> dict[str, Case]:
@@ -119,7 +121,8 @@ CASES: Final = {
         Workload("text", additions=(_TEXT,)), (Step(f"go get {_TEXT}", _ONE_SECOND),), 20, teammate=Teammate.WEAK_WIFI
     ),
     "lid": Case(_SMALL, (Step(f"go get {_COBRA}", _ONE_SECOND),), 20, teammate=Teammate.LID_CLOSED),
-    "lid-private": Case(_SMALL, (Step(_GET_OLD_TAG, _ONE_SECOND),), 20, teammate=Teammate.LID_CLOSED),
+    "lid-private": _LID_PRIVATE,
+    "lid-git": replace(_LID_PRIVATE, route="git"),
     "updates-gin": Case(_WEB, (_LIST_UPDATES,), 20, preparation=f"go get {_GIN}"),
     "updates-caddy": Case(_CADDY, (_LIST_UPDATES,), 20, preparation="go list -m all"),
     "private-tag": Case(

@@ -98,7 +98,7 @@ def _run_case(site: Site, case: Case, *, has_node: bool) -> list[Sample]:
 
 def _set_up_team(site: Site, case: Case) -> list[Laptop]:
     """Set up p2pmods as a user does, and let the case's teammate run the commands. Return the team."""
-    invite = find_invite(site.laptop.p2pmods("team", "create", TEAM, "--yes"))
+    invite = find_invite(site.laptop.p2pmods("team", "create", TEAM, "--yes", "--private-via", case.route))
     if case.teammate is None:
         return [site.laptop]
     site.teammate.p2pmods("join", invite, "--yes")

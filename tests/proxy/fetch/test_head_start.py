@@ -104,6 +104,18 @@ async def test_a_bad_peer_costs_the_whole_command_less_than_a_second(autojump_cl
     assert await duration(command, node(nursery, peer, upstream, is_measured=seed % 2)) < alone + 1
 
 
+async def test_a_silent_teammate_costs_the_whole_command_one_tick(autojump_clock, nursery):
+    command, upstream = [[2000]] * 3, Line(100 * MBIT, 0.02)
+    fetch = node(nursery, Line(MBIT, 3600), upstream, is_silent=lambda: True)
+    assert await duration(command, fetch) < await duration(command, upstream.send) + 0.06
+
+
+async def test_a_teammate_that_seemed_silent_still_delivers_in_an_outage(autojump_clock, nursery):
+    peer = Line(MBIT, 2)
+    with client_waits():
+        assert await node(nursery, peer, Line(MBIT, 0.02, is_failing=True), is_silent=lambda: True)(2000) is peer
+
+
 @SEEDS
 async def test_a_healthy_peer_causes_no_upstream_traffic(autojump_clock, nursery, seed):
     random = Random(seed)
@@ -130,7 +142,7 @@ async def test_a_slow_peer_delivers_if_the_upstream_is_worse(autojump_clock, nur
         {"excuse": lambda: True},
         {"is_in_demand": lambda: True},
         {"is_in_demand": lambda: trio.current_time() < 1},
-        {"cpu_time": trio.current_time},
+        {"cpu_time": trio.current_time, "is_silent": lambda: True},
     ],
     ids=["the peer waits for the uplink", "room", "room that falls silent", "busy node"],
 )

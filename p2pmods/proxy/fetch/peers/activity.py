@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from p2pmods.base.concurrency.supervision import Tasks
+    from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.mesh.mesh import Mesh
 
 DOWNLOAD_MESSAGES: Final = (Claim, Renew, GetMetadata, GetFile, Follow, GetPieces)
@@ -26,6 +27,8 @@ MANY_DOWNLOADERS: Final = 3  # the number of downloading peers that counts as ma
 MANY_DOWNLOADERS_TTL: Final = 30.0  # seconds for which they still count; their messages pause while `go` unpacks
 PROBE_INTERVAL: Final = 0.1  # seconds between a response and the next probe
 MAX_PROBE_LATENCY: Final = 0.1  # seconds; a peer that takes longer is gone, or its connection is full
+MIN_SILENCE: Final = 0.03  # seconds without a response after which a teammate may be asleep
+SILENT_ROUND_TRIPS: Final = 2  # that are added to it
 PROBE_TIMEOUT: Final = 5.0  # seconds
 MAX_PROBED_PEERS: Final = 256
 
@@ -83,12 +86,32 @@ class PeerActivity:
         """
         if self.has_many_downloaders() or mesh.bans.homes.needs_relay(node):
             return True
+        probe = self._probe(mesh, node)
+        return probe.was_prompt and min(trio.current_time(), probe.ended_at) - probe.sent_at <= MAX_PROBE_LATENCY
+
+    def is_team_silent(self, mesh: Mesh, module: ModuleVersion) -> bool:
+        """Return whether a search for `module` waits for a teammate that does not even answer a probe.
+
+        That does not matter if a likely holder answers.
+        """
+        holders, likely = mesh.holders, mesh.holders.likely(module)
+        linked = mesh.links.linked().intersection([*likely, *holders.neighbors()])
+        silent = {node for node in linked if self._is_silent(mesh, node)}
+        return bool(silent) and silent.issuperset(likely)
+
+    def _is_silent(self, mesh: Mesh, node: str) -> bool:
+        probe = self._probe(mesh, node)
+        patience = MIN_SILENCE + SILENT_ROUND_TRIPS * mesh.links.round_trip(node)
+        return probe.ended_at == math.inf and trio.current_time() > probe.sent_at + patience
+
+    def _probe(self, mesh: Mesh, node: str) -> _Probe:
+        """Return the latest probe, after sending a new one if that is due."""
         now = trio.current_time()
         probe = self._probes[node] = self._probes.get(node, _Probe())
         if now >= probe.ended_at + PROBE_INTERVAL:
             probe.sent_at, probe.ended_at = now, math.inf
             self._nursery.start_soon(_send_probe, mesh, node, probe)
-        return probe.was_prompt and min(now, probe.ended_at) - probe.sent_at <= MAX_PROBE_LATENCY
+        return probe
 
 
 async def _send_probe(mesh: Mesh, node: str, probe: _Probe) -> None:

@@ -13,6 +13,8 @@ When the delay reaches the head start, peers are *behind*, and each file that a 
 parallel download from the upstream. Peers keep sending, so they still deliver if the hedge fails. They are no longer
 behind once they have made up the delay, or the hedges prove no faster, or nothing has been late for a while.
 
+A teammate that does not even answer a probe has probably gone to sleep, and gets hardly any head start.
+
 Hedges are not coordinated, so each of many nodes would download its own copy. A public zip therefore gets none
 while it is *in demand*, and its slow peers are left to the rule in `protocol/directory/slow_peer.py`.
 """
@@ -42,6 +44,7 @@ if TYPE_CHECKING:
 
 TICK_INTERVAL: Final = 0.05  # Seconds between updates of the account while a client waits.
 MIN_ROUND_TRIP: Final = 0.02  # Seconds within which a peer is never late, however close the upstream is.
+SILENT_SHARE: Final = 0.05  # The part of the head start that a silent teammate gets.
 
 T = TypeVar("T")
 
@@ -57,6 +60,7 @@ class Contest:
 
     link: LinkEstimate
     is_in_demand: Callable[[], bool] = lambda: False  # see `PeerActivity.has_many_downloaders`
+    is_silent: Callable[[], bool] = lambda: False  # see `PeerActivity.is_team_silent`
     timeout: float = math.inf
     # While a peer waits for its upstream, this returns whether that peer is responsive.
     excuse: Callable[[], bool] | None = None
@@ -107,6 +111,9 @@ class Contest:
         self._was_in_demand = self._was_in_demand or self.is_in_demand()
         return self._was_in_demand
 
+    def _awaits_silent_peer(self) -> bool:
+        return not self._peer_bytes and self.is_silent()
+
     def _is_owed(self) -> bool:
         """Return whether a client is waiting for peers that have no excuse."""
         return not self._is_closed and self._has_client() and not (self.excuse is not None and self.excuse())
@@ -135,6 +142,7 @@ class DelayAccount:
         self._is_ticking = False
         self._delay = 0.0
         self._is_behind = False
+        self._silence = 0.0  # the idle seconds for which peers have been silent; a busy node may not have listened
         self._late_at = -math.inf
         self._trial: _Trial | None = None
         self._losing_rate = DEFAULT_RATE  # the upstream's rate in the last trial that it lost
@@ -212,7 +220,8 @@ class DelayAccount:
 
     def _needs_hedge(self, contest: Contest) -> bool:
         is_due = contest._waited >= contest.timeout or (self._is_behind and not contest._has_been_in_demand())
-        return is_due and contest._is_owed()
+        has_listened = self._silence > SILENT_SHARE * self._limits.duration
+        return contest._is_owed() and (is_due or (contest._awaits_silent_peer() and has_listened))
 
     async def _tick_while_needed(self) -> None:
         try:
@@ -229,6 +238,7 @@ class DelayAccount:
     def _tick(self, idle: float) -> None:
         now = trio.current_time()
         owed = [contest for contest in self._contests if contest._is_owed()]
+        self._silence = self._silence + idle if any(contest._awaits_silent_peer() for contest in owed) else 0.0
         for contest in owed:
             contest._waited += idle
             if contest._has_hedge_failed and contest._waited >= contest.timeout:
