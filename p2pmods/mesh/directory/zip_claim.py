@@ -13,6 +13,7 @@ the caller asks for the next source. Leaving the claim releases any lease.
 from __future__ import annotations
 
 from contextlib import asynccontextmanager, contextmanager
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 import structlog
@@ -62,6 +63,15 @@ OUTCOMES: Final = (HOLDER, FETCHER, UPSTREAM_FOR_ALL, UPSTREAM_ALONE, FAILED)
 log = structlog.get_logger()
 
 
+@dataclass(slots=True)
+class _Transfer:
+    """A download from peers under `ClaimDriver.keeping_if`."""
+
+    progress: Progress
+    keep: Callable[[Progress], bool]
+    is_kept: bool = False
+
+
 class ClaimDriver:
     """Drives the `Claimant` machine for one zip, while `run` is running in `nursery`.
 
@@ -90,9 +100,7 @@ class ClaimDriver:
         self._is_obtained = False
         self._is_over = False
         self._limits = limits
-        self._progress = Progress(limits, now=trio.current_time())
-        self._keep: Callable[[Progress], bool] | None = None
-        self._is_kept = False
+        self._transfer: _Transfer | None = None
 
     async def run(self) -> None:
         """Run the machine's timers until the claim is over.
@@ -134,27 +142,30 @@ class ClaimDriver:
     @contextmanager
     def keeping_if(self, keep: Callable[[Progress], bool]) -> Iterator[None]:
         """Call `keep` before the block's transfer is canceled for the upstream. If true, only a stall cancels it."""
-        self._progress, self._keep = Progress(self._limits, now=trio.current_time()), keep
+        self._transfer = _Transfer(Progress(self._limits, now=trio.current_time()), keep)
         try:
             yield
         finally:
-            self._keep = None
+            self._transfer = None
 
     def _try_keep(self) -> bool:
         """End the claim without its transfer, if that is to be kept. Should it fail, the upstream is next."""
-        if self._keep is None or self._scope.cancel_called or not self._keep(self._progress):
+        transfer = self._transfer
+        if transfer is None or self._scope.cancel_called or not transfer.keep(transfer.progress):
             return False
         self.leave(is_blameless=True)
-        self._next, self._is_kept = GoUpstream(None), True
-        self._scope.deadline = self._progress.due
+        transfer.is_kept = True
+        self._next = GoUpstream(None)
+        self._scope.deadline = transfer.progress.due
         return True
 
     def received(self, count: int) -> None:
         """Record that `count` bytes have arrived from a peer."""
         self._machine.received(count, now=trio.current_time())
-        self._progress.received(count, now=trio.current_time())
-        if self._is_kept:
-            self._scope.deadline = self._progress.due
+        if (transfer := self._transfer) is not None:
+            transfer.progress.received(count, now=trio.current_time())
+            if transfer.is_kept:
+                self._scope.deadline = transfer.progress.due
 
     def complete(self) -> None:
         """Record that the last byte has arrived from a peer, and that the zip is being verified."""

@@ -39,7 +39,7 @@ class SlowSources:
         self._is_upstream_failing = is_upstream_failing
         self._rival_of = rival_of
         self._nodes: set[str] = set() if rival_of is None else rival_of._nodes
-        self._kept: Progress | None = None
+        self._kept: list[Progress] = []
         self._needs_rival = trio.Event()
         self._ended = trio.Event()
 
@@ -63,12 +63,12 @@ class SlowSources:
         """Record that the transfer from `nodes` is too slow, and return whether it may go on until `progress.due`."""
         now = trio.current_time()
         self._nodes.update(nodes)
-        other = None if self._rival_of is None else self._rival_of._kept
-        if other is not None and now < other.due and progress.rate(now=now) <= MIN_SPEEDUP * other.rate(now=now):
+        others = [] if self._rival_of is None else [other for other in self._rival_of._kept if now < other.due]
+        if any(progress.rate(now=now) <= MIN_SPEEDUP * other.rate(now=now) for other in others):
             return False
         if now >= progress.due or not self._is_upstream_failing():
             return False
-        self._kept = progress
+        self._kept.append(progress)
         self._needs_rival.set()
         return True
 
