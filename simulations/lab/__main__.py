@@ -33,6 +33,7 @@ from simulations.lab import (
     upgrade,
 )
 from simulations.lab.caddy_subsets import make_subsets
+from simulations.lab.commute import runner as commute_runner
 from simulations.lab.day import runner as day_runner
 from simulations.lab.day.catalog import real_catalog, synthetic_catalog
 from simulations.lab.day.company import Via
@@ -235,6 +236,17 @@ def _year(options: argparse.Namespace, base: Path) -> int:
     return 1 if any(year.faults for year in years) else 0
 
 
+def _commute(options: argparse.Namespace, base: Path) -> int:
+    plan = commute_runner.make_plan(base / "programs", _go(), options.checkout)
+    weeks = []
+    for week in commute_runner.run_weeks(plan, base, range(options.seed, options.seed + options.weeks), options.jobs):
+        print(week.describe(), flush=True)
+        weeks.append(week)
+    print(_aligned(commute_runner.table(weeks)))
+    _write(options, [asdict(week) for week in weeks])
+    return 1 if any(week.faults for week in weeks) else 0
+
+
 def _workshop(options: argparse.Namespace, base: Path) -> int:
     rooms = _chosen(options.only, {room.value: room for room in matrix.Room})
     laptops = _chosen(options.laptops, {laptop.value: laptop for laptop in Laptop})
@@ -318,6 +330,7 @@ _SCENARIOS: Final = {
     "faults": _faults,
     "day": _day,
     "year": _year,
+    "commute": _commute,
     "workshop": _workshop,
     "crowd": _crowd,
     "replication": _replication_cost,
@@ -418,10 +431,11 @@ def _parser() -> argparse.ArgumentParser:
         metavar="KIND,…",
         help="use these kinds of swarm: own (a team), public or, only in `quiet`, both (default: own)",
     )
-    add("--seed", type=int, default=1, metavar="N", help="start `day` or `year` with this random seed (default: 1)")
+    add("--seed", type=int, default=1, metavar="N", help="start a random scenario with this seed (default: 1)")
     add("--days", type=int, default=1, metavar="N", help="run `day` with N consecutive seeds (default: 1)")
     add("--years", type=int, default=1, metavar="N", help="run `year` with N consecutive seeds (default: 1)")
-    add("--jobs", type=int, default=1, metavar="N", help="run N seeds of `day` or `year` at a time (default: 1)")
+    add("--weeks", type=int, default=1, metavar="N", help="run `commute` with N consecutive seeds (default: 1)")
+    add("--jobs", type=int, default=1, metavar="N", help="run N seeds at a time (default: 1)")
     add(
         "--steps", type=int, default=day_runner.STEPS, metavar="N", help="do N things in `day` (default: %(default)s)"
     )
@@ -440,7 +454,7 @@ def _parser() -> argparse.ArgumentParser:
         type=Path,
         default=ROOT,
         metavar="DIR",
-        help="run the p2pmods in DIR in `day`, `year`, `workshop`, `crowd` or `soak` (default: this one)",
+        help="run the p2pmods in DIR in `day`, `year`, `commute`, `workshop`, `crowd` or `soak` (default: this one)",
     )
     add("--commands", type=int, default=3000, metavar="N", help="run N commands in `soak` (default: %(default)s)")
     add("--minutes", type=float, default=60, metavar="N", help="spread `soak` over N minutes (default: %(default)s)")

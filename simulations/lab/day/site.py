@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
-import select
 import shutil
-import struct
 import subprocess
 import sys
-import threading
 from collections import Counter
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
@@ -32,8 +28,9 @@ from simulations.lab.external_services import code_host_names, running_code_host
 from simulations.lab.github import GITHUB
 from simulations.lab.machines import base_environ, running_upstream
 from simulations.lab.name_server import running_name_server
-from simulations.lab.netns import in_namespace, open_lab
+from simulations.lab.netns import open_lab
 from simulations.lab.ssh_host import running_ssh_host
+from simulations.lab.tunnel import tunnel
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping
@@ -48,9 +45,6 @@ DESKTOP: Final = "bob"  # The member that never leaves the office. CI jobs conne
 TWINNED: Final = "ada"  # The member whose commands the twin runs too.
 _LAPTOP_CORES: Final = {"GOMAXPROCS": "8"}  # This also sets how many requests `go` makes at a time.
 _UPLINK_MBIT: Final = 200.0
-_TUNSETIFF: Final = 0x400454CA
-_TUN_FLAGS: Final = 0x1001  # IFF_TUN | IFF_NO_PI
-_MAX_PACKET: Final = 1 << 16
 # A home network reaches the internet, but neither the office nor another home.
 _HOME_FIREWALL: Final = (
     "add table ip homes; add chain ip homes forward { type filter hook forward priority 0; };"
@@ -139,7 +133,7 @@ class Site:
         self.conventions = conventions
         self.places = dict.fromkeys(self.members, Place.OFFICE)
         self.via = {member: Via.GIT if member.name in on_git_route else Via.NODE for member in self.members}
-        self._lab = lab
+        self.lab = lab
         self._tunnels = {member: ExitStack() for member in self.members}
         self._metered = {
             self.twinned.name: [self.twinned.host.address, self._home_address(self.twinned)],
@@ -153,7 +147,7 @@ class Site:
 
     def move(self, member: Workstation, place: Place) -> None:
         """Disconnect a member without warning, and connect it at `place`."""
-        host, router = member.host, self._lab.router
+        host, router = member.host, self.lab.router
         number = self.members.index(member) + 1
         self._tunnels[member].close()
         _shell(host, "ip link set eth0 down && ip -4 addr flush eth0")
@@ -167,7 +161,7 @@ class Site:
             _shell(router, f"ip addr add {home}.1/24 dev port{number}")
             _shell(host, f"ip addr add {self._home_address(member)}/24 dev eth0 && ip link set eth0 up")
             _shell(host, f"ip route add default via {home}.1")
-            self._tunnels[member].enter_context(_tunnel(host, router, f"gate{number}"))
+            self._tunnels[member].enter_context(tunnel(host, router, f"gate{number}"))
             _shell(router, f"ip addr add {vpn}.1/24 dev gate{number} && ip link set gate{number} up")
             _shell(host, f"ip addr add {vpn}.2/24 dev tun0 && ip link set tun0 up")
             _shell(host, "ip route add 10.0.0.0/8 dev tun0")
@@ -195,10 +189,10 @@ class Site:
         return sum(usage.cpu for usage in usages if usage is not None)
 
     def close(self) -> None:
-        for host in (*self._lab.hosts, self._lab.upstream):
+        for host in (*self.lab.hosts, self.lab.upstream):
             host.kill_processes()
-        for tunnel in self._tunnels.values():
-            tunnel.close()
+        for stack in self._tunnels.values():
+            stack.close()
 
 
 @contextmanager
@@ -248,31 +242,6 @@ def open_site(
             yield site
         finally:
             site.close()
-
-
-@contextmanager
-def _tunnel(host: Host, gateway: Host, name: str) -> Iterator[None]:
-    """Carry packets between a new interface `tun0` of `host` and a new interface `name` of `gateway`."""
-    with ExitStack() as stack:
-        ends = []
-        for machine, interface in ((host, "tun0"), (gateway, name)):
-            with in_namespace(machine.namespace):
-                ends.append(os.open("/dev/net/tun", os.O_RDWR))
-                stack.callback(os.close, ends[-1])
-                fcntl.ioctl(ends[-1], _TUNSETIFF, struct.pack("16sH", interface.encode(), _TUN_FLAGS))
-        closed = threading.Event()
-        thread = threading.Thread(target=_forward, args=(*ends, closed), daemon=True)
-        thread.start()
-        stack.callback(thread.join)
-        stack.callback(closed.set)
-        yield
-
-
-def _forward(first: int, second: int, closed: threading.Event) -> None:
-    while not closed.is_set():
-        for end in select.select([first, second], [], [], 0.2)[0]:
-            with suppress(OSError):  # The other interface is down.
-                os.write(second if end == first else first, os.read(end, _MAX_PACKET))
 
 
 def _shell(host: Host, line: str) -> None:

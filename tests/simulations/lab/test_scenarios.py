@@ -27,7 +27,13 @@ if TYPE_CHECKING:
 MAX_COPIES = 2.5  # For three machines.
 MAX_IDLE_CPU = 6.0  # Seconds per minute. A node that has just started has not yet backed off its periodic work.
 # The scenarios that other files test, and the call that runs each.
-RUN_ELSEWHERE = {"day": "run_day(", "year": "run_year(", "workshop": "Workshop(", "faults": "FaultRunner("}
+RUN_ELSEWHERE = {
+    "day": "run_day(",
+    "year": "run_year(",
+    "commute": "run_week(",
+    "workshop": "Workshop(",
+    "faults": "FaultRunner(",
+}
 
 
 def test_every_scenario_has_a_run() -> None:
