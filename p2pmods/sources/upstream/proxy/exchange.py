@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import structlog
 import trio
 
+from p2pmods.base.concurrency.request_context import is_fail_fast
 from p2pmods.base.concurrency.waiting_clients import (
     has_waiting_client,
     timeout_unless_client_waits,
@@ -211,10 +212,12 @@ class Exchanges:
         self, connection: RoutedConnection, request: UpstreamRequest, url: RequestUrl, watchdog: ConnectWatchdog
     ) -> tuple[RoutedConnection, ResponseHead]:
         encode = partial(request.encode, url)
+        check = partial(self.check_clearance, request)
+        send = partial(self._pool.send_request, connection, url, encode, watchdog, request.host, check)
+        # A forwarding web proxy accepts the connection even if the host is down.
+        needs_test = is_fail_fast() and url is request.url and connection.route.forwarding_proxy_for(url) is not None
         with self._deadline(request, self._limits.response_timeout):
-            connection, head = await self._pool.send_request(
-                connection, url, encode, watchdog, request.host, partial(self.check_clearance, request)
-            )
+            connection, head = await (self._host_checker.run_checked(url, send) if needs_test else send())
         if head.status == 407:
             self._pool.routes.record_rejected_login(connection.route)
         return connection, head

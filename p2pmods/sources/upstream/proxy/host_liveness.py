@@ -18,15 +18,16 @@ from p2pmods.sources.upstream.errors import Unresponsive, UpstreamFailed
 from p2pmods.sources.upstream.net.circuit_breaker import ROUTE_PREFIX, HostReachability
 from p2pmods.sources.upstream.net.connect_watchdog import ConnectTimeout, ConnectWatchdog
 from p2pmods.sources.upstream.net.internal_addresses import is_internal_address, is_internal_name
-from p2pmods.sources.upstream.net.streams import ConnectFailed, root_cause_message
+from p2pmods.sources.upstream.net.streams import ConnectFailed, ConnectionLost, root_cause_message
 from p2pmods.sources.upstream.net.web_routes import MAX_ROUTES, ConnectionKey, Destination, Site, WebRoute
+from p2pmods.sources.upstream.proxy.pool import proxy_authorization
 from p2pmods.sources.upstream.proxy.url import parse_request_url
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Mapping
 
     from p2pmods.sources.upstream.limits import UpstreamLimits
-    from p2pmods.sources.upstream.proxy.pool import ConnectionPool
+    from p2pmods.sources.upstream.proxy.pool import ConnectionPool, RoutedConnection
     from p2pmods.sources.upstream.proxy.url import RequestUrl
 
 T = TypeVar("T")
@@ -259,12 +260,24 @@ class HostChecker:
         """
         try:
             connection = await self._pool.connect(url, self.watchdog(url))
+            try:
+                await self._test_beyond_proxy(url, connection)
+            finally:
+                self._pool.release(url, connection)
         except ConnectTimeout as error:
             raise unresponsive_error(url, error) from error
-        except (ConnectFailed, UpstreamFailed):
+        except (ConnectFailed, ConnectionLost, UpstreamFailed):
             pass
-        else:
-            self._pool.release(url, connection)
+
+    async def _test_beyond_proxy(self, url: RequestUrl, connection: RoutedConnection) -> None:
+        """If `connection` ends at a web proxy, wait for any response from the host. The request names no module."""
+        if (via := connection.route.forwarding_proxy_for(url)) is None:
+            return
+        host = url.host_header.encode("ascii")
+        request = b"HEAD http://%b/ HTTP/1.1\r\nHost: %b\r\n%b\r\n" % (host, host, proxy_authorization(via))
+        watchdog = self.watchdog(url)
+        await watchdog.watch(partial(connection.send_request, request))
+        watchdog.step_done()
 
 
 def unresponsive_error(url: RequestUrl, error: ConnectTimeout) -> Unresponsive:

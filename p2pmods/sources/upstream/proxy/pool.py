@@ -257,7 +257,7 @@ class ConnectionPool:
             stream = await self._dial(url.host, url.port, watchdog)
         else:
             stream = await self._dial_proxy(via, url, watchdog, route)
-        watchdog.step_done()
+        watchdog.step_done(by_host=route.forwarding_proxy_for(url) is None)
         return await self._start_tls(stream, url, url.host, route) if url.scheme == "https" else stream
 
     async def _dial(self, host: str, port: int, watchdog: ConnectWatchdog) -> Stream:

@@ -18,17 +18,19 @@ from p2pmods.base.errors import NotFound, Refused, Unavailable
 from p2pmods.cli.doctor.web_proxy import check_web_proxy
 from p2pmods.config.settings.load import load_config
 from p2pmods.node.control.health import Severity
+from p2pmods.sources.upstream.errors import Unresponsive
 from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.net.dial import NameResolver
 from p2pmods.sources.upstream.net.web_routes import CommandRoute
-from p2pmods.sources.upstream.proxy import pool
+from p2pmods.sources.upstream.proxy import host_liveness, pool
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.sources.upstream.vcs.client import VcsLimits, VersionControl
 from p2pmods.sources.upstream.vcs.errors import InternalHostGuard
 from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults as faults
+from tests.polling import wait_until
 from tests.privacy import allow_all
 from tests.sources.upstream.vcs.clients import resolve_nothing
 from tests.sources.upstream.vcs.metered_host import go
@@ -64,10 +66,10 @@ class Network:
             raise OSError("no such host")
         return ("127.0.0.1",)
 
-    def start_node(self, **saved):
+    def start_node(self, unresponsive_timeout=60, **saved):
         self.saved = saved
         self.url = f"http://proxy.example:{self.direct.port}"
-        limits = UpstreamLimits(unresponsive_timeout=60, connect_timeout=60)
+        limits = UpstreamLimits(unresponsive_timeout=unresponsive_timeout, connect_timeout=60)
         self.client = ProxyClient(HostReachability(), clearance=allow_all, limits=limits, environ=saved, netrc={})
 
     async def get(self, **options):
@@ -88,6 +90,7 @@ async def net(monkeypatch):
     network = Network()
     monkeypatch.setattr(NameResolver, "resolve", network.resolve)
     monkeypatch.setattr(pool, "DEFAULT_HEAD_START", 60)  # so that the order decides, even on a busy machine
+    monkeypatch.setattr(host_liveness, "TEST_DELAY", 60)
     monkeypatch.setattr("p2pmods.sources.upstream.proxy.exchange.OTHER_ROUTE_TIMEOUT", 60)
     async with network.direct.running(), network.office.running(), network.vpn.running():
         yield network
@@ -119,6 +122,37 @@ async def test_outage_on_one_route_affects_no_other(net):
         await net.command(http_proxy=DEAD)
     assert not net.client.reachability.has_outage
     assert await net.get() == "direct"
+
+
+@pytest.mark.parametrize("has_idle_connection", [False, True])
+async def test_silent_host_behind_a_forwarding_proxy_gives_way_to_other_sources(net, has_idle_connection):
+    net.start_node(unresponsive_timeout=0.05, HTTP_PROXY=net.office.url)
+    if has_idle_connection:
+        await net.get()
+    net.office.clear_faults()
+    net.office.fault("/", faults.hang())
+    with pytest.raises(Unresponsive):
+        await net.command(HTTP_PROXY=net.office.url)
+    assert net.client.reachability.has_outage
+
+    net.office.clear_faults()
+    net.office.fault("/", faults.body(b"back"))
+    with net.shell(HTTP_PROXY=net.office.url):
+        assert await net.get() == "back"
+
+
+async def test_slow_response_behind_a_forwarding_proxy_is_awaited_if_the_host_is_alive(net, monkeypatch):
+    monkeypatch.setattr(host_liveness, "TEST_DELAY", 0)
+    net.start_node(HTTP_PROXY=net.office.url)
+
+    async def respond_after_test(exchange):
+        await wait_until(lambda: not net.client.reachability.is_untried)
+        await faults.body(b"slow")(exchange)
+
+    net.office.clear_faults()
+    net.office.fault("/@v/list", respond_after_test)
+    assert await net.command(HTTP_PROXY=net.office.url) == "slow"
+    assert not net.client.reachability.has_outage
 
 
 @pytest.mark.parametrize("firewall", ["drop", "reject", "block page"])
