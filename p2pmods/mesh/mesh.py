@@ -15,6 +15,7 @@ import trio
 from p2pmods.base.concurrency.supervision import open_tasks, supervised
 from p2pmods.base.errors import MalformedData, PeerError
 from p2pmods.base.util.listeners import Listeners
+from p2pmods.config.values.values import Address
 from p2pmods.mesh.builders import (
     MembershipParts,
     MeshContext,
@@ -27,6 +28,7 @@ from p2pmods.mesh.builders import (
     build_transfer,
 )
 from p2pmods.mesh.discovery.bind_peer_port import open_sockets
+from p2pmods.mesh.discovery.discovery import as_endpoints
 from p2pmods.mesh.discovery.interfaces import read_local_addresses
 from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.mesh.links.connection import OtherSecret
@@ -49,7 +51,6 @@ if TYPE_CHECKING:
 
     from p2pmods.config import Config
     from p2pmods.config.policy.marks import Marks
-    from p2pmods.config.values.values import Address
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.discovery.known_peers import KnownPeer
     from p2pmods.mesh.sharing_policy import SharingPolicy
@@ -330,10 +331,18 @@ class Mesh:
             self.roles.wake()
 
     def _remember_addresses(self, node: str) -> None:
-        """Remember the addresses in a node's record that the link to it confirms."""
+        """Remember the addresses in a node's record that the link to it confirms.
+
+        A record omits VPN addresses, so a teammate is also remembered at an unlisted host, with its listed port.
+        """
         host = self.links.host(node)
-        if host is not None:
-            self._discovery.met(node, self._address_check.confirm(host, self.records.addresses(node)))
+        if host is None:
+            return
+        listed = self.records.addresses(node)
+        endpoints = self._address_check.confirm(host, listed)
+        if listed and not endpoints and not self.policy.is_public:
+            endpoints = as_endpoints(Address(host, listed[0].port))
+        self._discovery.met(node, endpoints)
 
     def _publish_addresses(self, flags: int) -> None:
         avoids_vpns = self.policy.is_public and self._settings.upload_limit.is_automatic

@@ -330,7 +330,7 @@ class Discovery:
                 for peer in self._peers_at(attempt.address):
                     self._unreachable.pop(peer, None)
                     self._warned.discard(peer)
-                self.met(node_id, _as_endpoints(address))
+                self.met(node_id, as_endpoints(address))
         if boundary.internal_error is not None:
             self._candidates.failed(attempt, now=trio.current_time())
         self._wake.set()
@@ -403,7 +403,7 @@ def _describe_dial_error(error: Exception) -> str:
     return str(error) or f"timed out after {DIAL_TIMEOUT:.0f} s"
 
 
-def _as_endpoints(address: Address) -> tuple[Endpoint, ...]:
+def as_endpoints(address: Address) -> tuple[Endpoint, ...]:
     """Convert the address to an endpoint for other nodes, unless it has a scope, which is only valid locally."""
     try:
         return (Endpoint(address.host, address.port),)
