@@ -6,6 +6,7 @@ import socket
 from contextlib import suppress
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -19,7 +20,7 @@ from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.messages import LinkStatus
 from p2pmods.protocol.directory.messages import PIECE_THRESHOLD
 from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
-from p2pmods.protocol.identity.records import PAUSED
+from p2pmods.protocol.identity.records import PAUSED, Endpoint
 from p2pmods.protocol.transfer.limits import UploadLimits
 from p2pmods.proxy.fetch.limits import HeadStartLimits
 from simulations.upstream_faults import status
@@ -153,6 +154,43 @@ async def test_private_zip_does_not_wait_for_a_vpn_unless_its_origin_fails(world
     response = await bob.file(LIB, "zip")
     assert response.content == world.zips[LIB]
     assert response.headers["P2pmods-Source"] == ("upstream" if is_origin_up else "peer")
+
+
+@pytest.mark.limits(head_start=HeadStartLimits(duration=3600))
+@pytest.mark.parametrize(("is_metered", "is_remote"), [(True, True), (True, False), (False, True)])
+async def test_home_is_asked_for_metadata_except_over_a_metered_vpn(world, cluster, is_metered, is_remote):
+    world.publish()
+    ann, bob = await start_linked(cluster, "ann", "bob")
+    if is_remote:
+        await send_home(bob, ann)
+    await set_conditions(bob.node.mesh.policy.network, metered=is_metered)
+    ask_home = bob.node.mesh.lookups.metadata = AsyncMock(return_value=None)
+    assert (await bob.file(WIDGET, "mod")).status_code == 200
+    assert ask_home.called != (is_metered and is_remote)
+
+
+@QUICK_FAILURE
+async def test_metadata_crosses_a_metered_vpn_if_the_upstream_fails(world, cluster):
+    world.publish()
+    ann, bob = await start_linked(cluster, "ann", "bob")
+    await cache(world, ann, bob)
+    await send_home(bob, ann)
+    await set_conditions(bob.node.mesh.policy.network, metered=True)
+    world.upstream.fault(".mod", status(500))
+    assert (await bob.file(WIDGET, "mod")).status_code == 200
+
+
+@pytest.mark.parametrize("is_public", [False, True])
+async def test_only_a_teammate_is_remembered_at_a_host_that_its_record_omits(cluster, monkeypatch, is_public):
+    ann, bob = await start_linked(cluster, "ann", "bob")
+    mesh = ann.node.mesh
+    with monkeypatch.context() as patch:
+        patch.setattr(mesh.policy, "is_public", is_public)
+        patch.setattr(mesh.records, "addresses", lambda _node: [Endpoint("127.0.0.9", 9)])
+        mesh._remember_addresses(bob.node_id)
+    remembered = [endpoint for peer in mesh._discovery.known_peers() for endpoint in peer.endpoints]
+    assert (Endpoint("127.0.0.1", 9) in remembered) != is_public
+    assert Endpoint("127.0.0.9", 9) not in remembered
 
 
 async def test_explicit_upload_limit_replaces_the_rate_for_vpns(cluster):

@@ -244,7 +244,7 @@ class PeerFetcher:
                 contest.excuse = partial(self.activity.is_responsive, meshes[-1], home)
 
         held_only = has_upstream and self.activity.is_sole_downloader()
-        meshes = self.directories(key.module.path)
+        meshes = [mesh for mesh in self.directories(key.module.path) if not (has_upstream and _costs_data(mesh))]
         for mesh in meshes:
             if mesh is meshes[-1]:
                 timeout = self._limits.home_response_timeout
@@ -517,3 +517,8 @@ def report_progress(leases: Sequence[HeldLease], size: int, visible_size: int, p
 
 def _may_ask(mesh: Mesh, path: str) -> bool:
     return not mesh.lookups.is_alone and mesh.policy.may_ask(path)
+
+
+def _costs_data(mesh: Mesh) -> bool:
+    """Return whether all peers are beyond a metered connection, where asking them costs as much as a small file."""
+    return mesh.policy.network.is_metered and all(map(mesh.teammates.is_over_vpn, mesh.links.linked()))
