@@ -213,6 +213,7 @@ class Holders:
         time for which a check has already waited counts too.
         """
         has_failed = self._bans.unreachable.is_banned(node, now=trio.current_time())
+        link = self._links.table.find(node)
 
         async def send() -> PeerResponse:
             return await self._links.request(node, message, deadline=deadline)
@@ -230,6 +231,7 @@ class Holders:
             attempts = Attempt(send, 0 if has_failed else DEFAULT_HEAD_START), Attempt(probe)
             return await race(attempts, close=lambda late: late.discard_nowait())
         except PeerError as error:
-            if not has_failed and not isinstance(error, PeerRefused):
+            has_reconnected = link is not None and self._links.table.find(node) not in (link, None)
+            if not (has_failed or has_reconnected or isinstance(error, PeerRefused)):
                 self._bans.unreachable.ban(node, now=trio.current_time())
             raise

@@ -118,6 +118,7 @@ def team_sources(search: Search) -> SourceTable:
 
 def slow_team_sources(search: Search) -> SourceTable:
     yield _source(search.origin)
+    yield _source(search.teammates_again, is_fail_fast=True)
 
 
 def default_sources(search: Search) -> SourceTable:

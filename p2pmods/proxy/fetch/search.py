@@ -259,6 +259,13 @@ class Search:
         from_teammates = partial(self._unless_redundant, ask)
         return await peers.delay_account.run(contest, from_teammates, partial(self._hedge, contest, self.origin))
 
+    async def teammates_again(self) -> SourceOutcome:
+        """Ask the team once more before a command fails. A teammate may have reconnected during the long wait."""
+        is_needed = has_waiting_client() and self._key.kind is not FileKind.INFO
+        if not is_needed or not isinstance(self.upstream_error, Unavailable):
+            return None
+        return await self.teammates(is_last_resort=True)
+
     async def _from_teammates(
         self, private_modules: PrivateModuleFetcher, mesh: Mesh, contest: Contest, *, is_last_resort: bool
     ) -> SourceOutcome:

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import socket
 from contextlib import suppress
+from copy import copy
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
 
+from p2pmods.base.concurrency.request_context import is_fail_fast
+from p2pmods.base.errors import PeerError
 from p2pmods.cli.report.mesh import peers_text, teammates_text
 from p2pmods.config.state.joined_swarms import parse_invite
 from p2pmods.config.values.values import Address, parse_address
@@ -23,6 +26,7 @@ from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from p2pmods.protocol.identity.records import PAUSED, Endpoint
 from p2pmods.protocol.transfer.limits import UploadLimits
 from p2pmods.proxy.fetch.limits import HeadStartLimits
+from p2pmods.sources.upstream.errors import Unresponsive
 from simulations.upstream_faults import status
 from tests.builds.projects.samples import add_project, make_quick
 from tests.builds.replication import replicas
@@ -191,6 +195,37 @@ async def test_only_a_teammate_is_remembered_at_a_host_that_its_record_omits(clu
     remembered = [endpoint for peer in mesh._discovery.known_peers() for endpoint in peer.endpoints]
     assert (Endpoint("127.0.0.1", 9) in remembered) != is_public
     assert Endpoint("127.0.0.9", 9) not in remembered
+
+
+@pytest.mark.parametrize(
+    ("links", "is_banned"), [(["old", "new"], False), (["old", "old"], True), (["old", None], True)]
+)
+async def test_failure_of_a_replaced_link_is_not_held_against_a_teammate(cluster, links, is_banned):
+    mesh = (await cluster.start("ann")).node.mesh
+    holders = copy(mesh.holders)
+    fail = AsyncMock(side_effect=PeerError("bob", "timed out"))
+    holders._links = SimpleNamespace(request=fail, ask=fail, table=SimpleNamespace(find=Mock(side_effect=links)))
+    with pytest.raises(PeerError):
+        await holders.request("bob", None, deadline=trio.current_time() + 60)
+    assert mesh.bans.unreachable.is_banned("bob", now=trio.current_time()) == is_banned
+
+
+async def test_teammate_that_returns_during_the_wait_for_the_origin_saves_the_build(world, cluster, monkeypatch):
+    world.publish(LIB, recorded=False)
+    ann = await replicas.start(cluster, "ann")
+    bob = await replicas.start(cluster, "bob", ann)
+    by_hash = team_mesh(bob, TEAM.name).by_hash
+    fetch, by_hash.fetch = by_hash.fetch, AsyncMock(side_effect=PeerError("", "timed out"))
+
+    async def stay_silent(*_args, **_options):
+        await trio.lowlevel.checkpoint()
+        if not is_fail_fast():
+            by_hash.fetch = fetch
+        raise Unresponsive("version control", "does not respond")
+
+    monkeypatch.setattr(bob.node.upstream, "fetch_file", stay_silent)
+    assert await fetch_statuses(ann) == {200}
+    assert (await bob.file(LIB, "zip")).content == world.zips[LIB]
 
 
 async def test_explicit_upload_limit_replaces_the_rate_for_vpns(cluster):
