@@ -116,6 +116,7 @@ class Member:
         self.has_catalogs = True
         self.modules: set[ModuleVersion] = set()
         self.links: set[str] = set()
+        self.table = SimpleNamespace(find=lambda node: node if node in self.links else None)
         self.leaves: set[str] = set()
         self.outdated: set[str] = set()
         self._team = team
