@@ -160,7 +160,7 @@ def _kind_without_devtype(root: Path, directory: Path, flags: int) -> InterfaceK
     if (directory / "device").exists():
         return InterfaceKind.WIRED
     if _read_number(directory / "iflink") == _read_number(directory / "ifindex"):
-        return _kind_of_software_adapter(root, directory.name)
+        return _kind_of_software_adapter(root)
     # This is one end of a veth pair. It leads to a container if it is in a bridge or the machine has hardware
     # interfaces. In a network namespace without hardware, it is the uplink.
     if (directory / "master").exists() or _has_hardware(root):
@@ -168,13 +168,11 @@ def _kind_without_devtype(root: Path, directory: Path, flags: int) -> InterfaceK
     return InterfaceKind.WIRED
 
 
-def _kind_of_software_adapter(root: Path, name: str) -> InterfaceKind:
+def _kind_of_software_adapter(root: Path) -> InterfaceKind:
     """Return the kind of an Ethernet interface that has neither hardware nor another end.
 
-    An unknown one may lead to the LAN, as an Open vSwitch port does, so it is used, but after any real adapter.
+    It may lead to the LAN, as an Open vSwitch port does, or to virtual machines. It is used after any real adapter.
     """
-    if name.startswith(("vboxnet", "vmnet", "vnic")):
-        return kind_by_name(name)
     has_wifi = any(_devtype(directory) == "wlan" for directory in root.iterdir())
     return InterfaceKind.LAN if has_wifi or _has_hardware(root) else InterfaceKind.WIRED
 

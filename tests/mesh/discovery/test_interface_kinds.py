@@ -87,14 +87,11 @@ def test_veth_in_a_namespace_is_wired(sysfs: Sysfs) -> None:
     assert sysfs.kind("eth1") is InterfaceKind.WIRED
 
 
-@pytest.mark.parametrize(("name", "is_used"), [("vboxnet0", False), ("vmnet8", False), ("br-ex", True), ("x0", True)])
-def test_software_adapter_of_a_laptop_is_no_cable(sysfs: Sysfs, name: str, is_used: bool) -> None:
+@pytest.mark.parametrize("name", ["vboxnet0", "vmnet8", "br-ex", "x0"])
+def test_software_adapter_of_a_laptop_is_used_but_is_no_cable(sysfs: Sysfs, name: str) -> None:
     sysfs.add("wlp2s0", 2, "device", devtype="wlan")
     sysfs.add(name, 3)
-    kind = sysfs.kind(name)
-    assert kind is not None
-    assert kind is not InterfaceKind.WIRED
-    assert kind.is_lan == is_used
+    assert sysfs.kind(name) is InterfaceKind.LAN
 
 
 def test_nested_containers(sysfs: Sysfs) -> None:
