@@ -31,7 +31,7 @@ UNRESPONSIVE_THRESHOLD: Final = 3  # consecutive failures after which an address
 # Failures after which an address is dropped, unless it was configured. The retry delay has reached its maximum by
 # then.
 MAX_TRIES: Final = 8
-MAX_REMEMBERED_TRIES: Final = 2  # the same for a remembered address, which `redial.py` keeps probing
+MAX_REMEMBERED_TRIES: Final = 2  # the same for a remembered address that `redial.py` keeps probing
 RECHECK_DELAY: Final = 10.0  # seconds until an address that needs no dial now is considered again
 # Seconds for which an mDNS hint stays valid once the node has enough links. Nodes that are still running are
 # announced more often than that.
@@ -104,7 +104,7 @@ class Candidates:
     """The addresses that discovery may dial, with their priorities and retry times.
 
     `node_id` is this node's ID. Nodes for which `needs_no_dial` is true are not dialed. `now` is in seconds on any
-    monotonic clock.
+    monotonic clock. `has_redialer` says whether a remembered address is still probed after it is dropped here.
     """
 
     def __init__(
@@ -114,7 +114,9 @@ class Candidates:
         needs_no_dial: Callable[[str], bool],
         is_on_local_subnet: Callable[[str], bool],
         entropy: Entropy,
+        has_redialer: bool = False,
     ) -> None:
+        self._remembered_tries = MAX_REMEMBERED_TRIES if has_redialer else MAX_TRIES
         self._own_id = node_id
         self._needs_no_dial = needs_no_dial
         self._entropy = entropy
@@ -292,7 +294,7 @@ class Candidates:
             return
         entry.dialing_since = None
         entry.failures += 1
-        max_tries = MAX_REMEMBERED_TRIES if entry.source is AddressSource.REMEMBERED else MAX_TRIES
+        max_tries = self._remembered_tries if entry.source is AddressSource.REMEMBERED else MAX_TRIES
         if entry.source is not AddressSource.CONFIGURED and entry.failures >= max_tries:
             del self._entries[attempt]
             return

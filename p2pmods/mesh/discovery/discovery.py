@@ -112,7 +112,11 @@ class Discovery:
         self._sources = sources
         self._local_addresses: LocalAddresses | None = None
         self._candidates = Candidates(
-            node_id, needs_no_dial=needs_no_dial, is_on_local_subnet=self._is_on_local_subnet, entropy=entropy
+            node_id,
+            needs_no_dial=needs_no_dial,
+            is_on_local_subnet=self._is_on_local_subnet,
+            entropy=entropy,
+            has_redialer=redial is not None,
         )
         self._wake = trio.Event()
         self._network_changed = trio.Event()

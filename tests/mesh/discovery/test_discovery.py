@@ -266,6 +266,19 @@ async def test_offline_start_keeps_remembered_members(autojump_clock: trio.testi
         nursery.cancel_scope.cancel()
 
 
+async def test_remembered_peer_that_starts_a_minute_later_is_found(
+    autojump_clock: trio.testing.MockClock, data: Path, nursery: trio.Nursery
+) -> None:
+    remembered = KnownPeers(data, "tag")
+    remembered.write([KnownPeer(BOB, (Endpoint("10.0.0.2", 4000),))])
+    network = Network({})
+    nursery.start_soon(network.discovery(AddressSources(remembered=remembered)).run, LOCAL)
+    await trio.sleep(60)
+    network.nodes[BOB_ADDRESS] = BOB
+    await trio.sleep(80)
+    assert network.members == {BOB}
+
+
 async def test_unresponsive_addresses_do_not_block_others(autojump_clock: trio.testing.MockClock) -> None:
     unresponsive = [at(f"10.0.0.{n}:4000") for n in range(100, 120)]
     network = Network({BOB_ADDRESS: BOB}, unresponsive=set(unresponsive))
