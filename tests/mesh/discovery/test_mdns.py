@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from typing import TYPE_CHECKING, Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -93,6 +94,25 @@ async def test_node_finds_the_others_again_after_a_network_change(mdns_tag: str)
         assert await next_hint(ann) == (bobs_id, Address("127.0.0.1", 4002))
         ann.on_network_changed(loopback_addresses(4001))  # as after a resume from sleep
         assert await next_hint(ann) == (bobs_id, Address("127.0.0.1", 4002))
+
+
+async def test_announcement_is_repeated_until_the_node_goes_quiet(
+    mdns_tag: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rounds: list[set[str]] = []  # the names in each repetition
+    announce_again = mdns_module._announce_again
+
+    def record(instance: zeroconf.Zeroconf) -> None:
+        spy = Mock(wraps=instance)
+        announce_again(spy)
+        rounds.append({answer.name for call in spy.async_send.call_args_list for answer, _ in call.args[0].answers})
+
+    monkeypatch.setattr(mdns_module, "_announce_again", record)
+    async with announced(mdns_tag, 4001, recheck_interval=0.05) as (ann, anns_id):
+        await wait_until(lambda: len(rounds) >= 2)
+        assert all(instance_name(anns_id) in names for names in rounds)
+        ann.set_effort(DiscoveryEffort(announces=False))
+        await wait_until(lambda: not rounds[-1])
 
 
 async def test_the_goodbye_of_a_stopping_node_is_reported(mdns_tag: str) -> None:
