@@ -201,7 +201,7 @@ class Candidates:
         self._entries.pop(DialAttempt(address, expect), None)
 
     def forget_hints(self) -> None:
-        """Keep only the configured addresses. On another network, the others would lead to strangers."""
+        """Keep only the configured addresses. On another network, the others would lead to unrelated hosts."""
         self._entries = {key: e for key, e in self._entries.items() if e.source is AddressSource.CONFIGURED}
 
     def _evict_to_fit(self, host: str, source: AddressSource, node_id: str | None) -> bool:

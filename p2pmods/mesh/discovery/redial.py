@@ -2,8 +2,8 @@
 
 A member that returns may be unable to dial this node, for example through a VPN's address translation, so a team
 never gives up on one. Most members of a large team are absent, however, and on another network their addresses belong
-to strangers. So the node probes a limited number of addresses in each round, all at once, and dials only those that
-accept a connection.
+to unrelated hosts. So the node probes a limited number of addresses in each round, all at once, and dials only those
+that accept a connection.
 
 One link is enough to learn of the other members. A node without any therefore probes more widely, but never on its
 own subnet, where each probe is a broadcast.

@@ -107,7 +107,8 @@ def local_sources(search: Search) -> SourceTable:
 
 def team_sources(search: Search) -> SourceTable:
     """Yield the sources of a private module that a team shares."""
-    yield from _other_searches(search)
+    if not _is_rival(search):
+        yield _source(search.running_search)
     yield _source(search.teammates, is_fail_fast=True)
     yield _source(search.bucket)
     yield _source(search.origin, is_fail_fast=True)
@@ -128,7 +129,8 @@ def default_sources(search: Search) -> SourceTable:
     home grants the lease. The three sources before it are only for metadata.
     """
     yield _source(search.neighbors_during_outage)
-    yield from _other_searches(search)
+    if not _is_rival(search):
+        yield _source(search.running_search)
     yield _source(search.metadata_cache, is_fail_fast=True, head_start=search.limits.upstream_head_start)
     yield _source(search.providers_before_bucket)
     yield _source(search.bucket_metadata)
@@ -149,13 +151,13 @@ def slow_default_sources(search: Search) -> SourceTable:
 
 
 def last_sources(search: Search) -> SourceTable:
-    if not SlowSources.of(search.request.key).is_rival:  # It is repeated anyway.
+    if not _is_rival(search):  # It is repeated anyway.
         yield _source(search.peer_download)
 
 
-def _other_searches(search: Search) -> SourceTable:
-    if not SlowSources.of(search.request.key).is_rival:  # It would wait for the search that it is to overtake.
-        yield _source(search.running_search)
+def _is_rival(search: Search) -> bool:
+    """Return whether this search is to overtake a slow one, and so must not wait for it."""
+    return SlowSources.of(search.request.key).is_rival
 
 
 def _source(

@@ -520,5 +520,5 @@ def _may_ask(mesh: Mesh, path: str) -> bool:
 
 
 def _costs_data(mesh: Mesh) -> bool:
-    """Return whether all peers are beyond a metered connection, where asking them costs as much as a small file."""
+    """Return whether all peers are beyond a metered connection, where asking them costs as much as the metadata."""
     return mesh.policy.network.is_metered and all(map(mesh.teammates.is_over_vpn, mesh.links.linked()))
