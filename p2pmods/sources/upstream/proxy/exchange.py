@@ -191,10 +191,10 @@ class Exchanges:
         request.on_progress()
         sent_at = trio.current_time()
         connection, head = await self._send_on(acquired, request, url, watchdog)
-        if url.scheme == "http" and head.status in _GATEWAY_STATUSES:
+        if routes := self._other_routes(url, connection.route, head.status):
             with ExitStack() as first:
                 first.callback(connection.close)
-                if other := await self._send_on_other_route(request, url, connection.route):
+                if other := await self._send_on_other_route(request, url, routes):
                     connection, head = other
                 else:
                     first.pop_all()
@@ -222,15 +222,21 @@ class Exchanges:
             self._pool.routes.record_rejected_login(connection.route)
         return connection, head
 
+    def _other_routes(self, url: RequestUrl, tried: WebRoute, status: int) -> list[WebRoute]:
+        """Return the fallback routes that may get a better response than `status`."""
+        if status not in _GATEWAY_STATUSES:
+            return []
+        routes = self._pool.routes
+        others = [route for route in routes.candidates(url) if route.proxy_for(url) != tried.proxy_for(url)]
+        if url.scheme == "http":
+            return others
+        # A firewall that inspects TLS, or a host that admits only some addresses, may accept the node's own route.
+        return [route for route in others if status == 403 and route.proxy_for(url) == routes.own.proxy_for(url)]
+
     async def _send_on_other_route(
-        self, request: UpstreamRequest, url: RequestUrl, tried: WebRoute
+        self, request: UpstreamRequest, url: RequestUrl, routes: list[WebRoute]
     ) -> tuple[RoutedConnection, ResponseHead] | None:
-        """Repeat the request on a fallback route. Return None if there is none, or if it does no better."""
-        routes = [
-            route for route in self._pool.routes.candidates(url) if route.proxy_for(url) != tried.proxy_for(url)
-        ]
-        if not routes:
-            return None
+        """Repeat the request on one of `routes`. Return None if that does no better."""
         watchdog = self._host_checker.watchdog(url, is_peer_controlled=True)  # A timeout here is no outage.
         with suppress(ConnectFailed, ConnectionLost, Unreachable, InvalidWebProxy, trio.TooSlowError):
             with trio.fail_after(OTHER_ROUTE_TIMEOUT):

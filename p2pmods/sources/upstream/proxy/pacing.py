@@ -16,6 +16,7 @@ from collections import Counter, deque
 from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final
+from weakref import WeakSet
 
 import trio
 
@@ -144,7 +145,7 @@ class Pacer:
     """Starts one kind of background job, in order, at a pace that suits the `hosts` that serve this kind."""
 
     def __init__(self) -> None:
-        self.hosts: set[Allowance] = set()
+        self.hosts: WeakSet[Allowance] = WeakSet()  # Each command may bring a new web route.
         self._queue = trio.Lock()
         self._refunded = trio.lowlevel.ParkingLot()
 

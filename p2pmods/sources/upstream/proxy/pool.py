@@ -175,8 +175,8 @@ class ConnectionPool:
         return RoutedConnection(*await self._open_any(url, watchdog, routes))
 
     async def open_stream(self, url: RequestUrl, watchdog: ConnectWatchdog) -> Stream:
-        """Like `connect`, for a caller that speaks HTTP itself and closes the stream."""
-        return (await self._open_any(url, watchdog, ()))[0]
+        """Like `connect`, but on the route in `environ`, whatever the command's is. The caller closes the stream."""
+        return (await self._open_any(url, watchdog, [self.routes.own]))[0]
 
     async def _open_any(
         self, url: RequestUrl, watchdog: ConnectWatchdog, routes: Sequence[WebRoute]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import ssl
 import sys
@@ -21,6 +22,7 @@ from p2pmods.node.control.health import Severity
 from p2pmods.sources.upstream.errors import Unresponsive
 from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
+from p2pmods.sources.upstream.net.connect_watchdog import ConnectWatchdog
 from p2pmods.sources.upstream.net.dial import NameResolver
 from p2pmods.sources.upstream.net.web_routes import CommandRoute
 from p2pmods.sources.upstream.proxy import host_liveness, pool
@@ -28,6 +30,7 @@ from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.sources.upstream.vcs.client import VcsLimits, VersionControl
 from p2pmods.sources.upstream.vcs.errors import InternalHostGuard
+from p2pmods.sources.upstream.vcs.routes import TcpRoute
 from p2pmods.testing.upstream import FakeUpstream
 from simulations import upstream_faults as faults
 from tests.polling import wait_until
@@ -208,6 +211,25 @@ async def test_command_does_not_wait_for_work_on_another_route(net, nursery):
         assert flights.running("file") is None
 
 
+async def test_connection_of_git_is_tested_without_the_web_proxy_of_its_command(net):
+    net.start_node()
+    route = TcpRoute("git.example", net.direct.port)
+    watchdog = ConnectWatchdog(HostReachability(), route.name, unresponsive_timeout=60, connect_timeout=60)
+    with net.shell(HTTP_PROXY=net.office.url):
+        await route.test(watchdog)
+    await wait_until(lambda: net.direct.connections or net.office.connections)
+    assert not net.office.connections
+
+
+async def test_pacer_forgets_the_web_proxies_of_old_commands(net, monkeypatch):
+    monkeypatch.setattr("p2pmods.sources.upstream.proxy.client.MAX_ROUTES", 2)
+    net.start_node()
+    for job in range(8):
+        await net.command(HTTP_PROXY=net.office.url.replace("//", f"//job{job}@"))
+    gc.collect()
+    assert len(net.client.download_pacer.hosts) == 2
+
+
 def secure_server(ca_file):
     authority = trustme.CA()
     authority.cert_pem.write_to_path(ca_file)
@@ -229,6 +251,34 @@ async def test_certificates_follow_the_command(net, tmp_path, is_saved):
             await net.command(**{} if is_saved else {"SSL_CERT_FILE": right})
         with pytest.raises(Unavailable, match="certificate"):
             await net.command(SSL_CERT_FILE=wrong)
+
+
+@needs_linux
+@pytest.mark.slow
+@pytest.mark.parametrize("is_refused_everywhere", [False, True])
+async def test_https_refusal_is_repeated_on_the_saved_proxy(net, tmp_path, monkeypatch, is_refused_everywhere):
+    tunnels = []
+
+    async def tunnel(self, via, url, watchdog, route):
+        tunnels.append(via)
+        return await self._dial(url.host, url.port, watchdog)
+
+    async def respond(exchange):
+        is_allowed = tunnels and not is_refused_everywhere
+        await (faults.body(b"allowed") if is_allowed else faults.status(403))(exchange)
+
+    monkeypatch.setattr(pool.ConnectionPool, "_dial_proxy", tunnel)
+    roots = {"SSL_CERT_FILE": str(tmp_path / "ca.pem")}
+    async with secure_server(roots["SSL_CERT_FILE"]).running() as server:
+        server.fault("/", respond)
+        net.start_node(HTTPS_PROXY=net.office.url, **roots)
+        net.url = f"https://proxy.example:{server.port}"
+        if is_refused_everywhere:
+            with pytest.raises(Refused, match="403"):
+                await net.command(**roots)
+        else:
+            assert await net.command(**roots) == "allowed"
+    assert tunnels == [net.office.url]
 
 
 @needs_linux
