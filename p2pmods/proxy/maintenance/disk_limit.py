@@ -241,10 +241,10 @@ class DiskLimiter:
         """
         freed: list[int] = []
         async with self.evicting:
-            eviction = await trio.to_thread.run_sync(self._list_files, is_urgent)
+            eviction = await trio.to_thread.run_sync(self._list_files, self._backups(), is_urgent)
             chosen = await self._network.while_allowed(Purpose.BACKGROUND, partial(self._choose, eviction, shortage))
             if chosen is None:
-                chosen = await eviction.choose_without_requests(shortage)
+                eviction, chosen = await self._choose_while_metered(eviction, shortage, is_urgent)
             try:
                 for start in range(0, len(chosen), self._limits.evict_batch_size):
                     if not is_urgent:
@@ -261,8 +261,22 @@ class DiskLimiter:
             await self._find_on_peers(eviction.files, shortage.ample)
         return await eviction.choose(shortage)
 
-    def _list_files(self, is_urgent: bool) -> Eviction:
-        eviction = Eviction(self._store, self._interest, self._backups(), has_bucket=self._has_bucket)
+    async def _choose_while_metered(
+        self, eviction: Eviction, shortage: Shortage, is_urgent: bool
+    ) -> tuple[Eviction, list[Candidate]]:
+        """Send probes only if the disk or the limit itself requires it, because a connection may stay metered."""
+        chosen = await eviction.choose_without_requests(shortage)
+        required = shortage.needed if is_urgent else shortage.overflow
+        if sum(file.size for file in eviction.files) >= required:
+            return eviction, chosen
+        probes = {Backup.UPSTREAM: self._backups()[Backup.UPSTREAM]}  # It asks for a single byte.
+        eviction = await trio.to_thread.run_sync(self._list_files, probes, is_urgent)
+        for file in list(filter(is_last_copy, eviction.files)):  # Their other backups are unknown.
+            del eviction.files[file]
+        return eviction, await self._choose(eviction, shortage)
+
+    def _list_files(self, backups: Mapping[Backup, Confirm], is_urgent: bool) -> Eviction:
+        eviction = Eviction(self._store, self._interest, backups, has_bucket=self._has_bucket)
         now = self._clock()
         for file in list(eviction.files):
             stop_if_cancelled()

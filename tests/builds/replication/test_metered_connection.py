@@ -13,6 +13,7 @@ from p2pmods.config.values.values import DiskLimit
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.ingest.fetch_result import FetchFailed
+from p2pmods.store.deletion_rule import Interest, Worth
 from tests.builds.projects.samples import add_project, wait_summary
 from tests.builds.replication.replicas import GADGET, evict_quickly, has, wait_kept
 from tests.config.conditions import set_conditions
@@ -71,6 +72,18 @@ async def test_a_zip_that_nobody_needs_is_evicted_without_a_probe(world, start_m
     assert (await ann.file(WIDGET, "zip")).status_code == 200
     await ann.node.fetcher.wait_committed()
     await wait_until(lambda: not has(ann, WIDGET, "zip"))
+    assert len(world.upstream.requests) == 1
+
+
+async def test_the_disk_limit_holds_although_formerly_needed_zips_stay_unverified(world, start_metered, monkeypatch):
+    monkeypatch.setattr(Interest, "worth", lambda *_: Worth.MOVED_ON)
+    world.publish(WIDGET, noise(100_000))
+    evict_quickly(world)
+    ann = await start_metered(disk_limit=DiskLimit(40_000, None))
+    assert (await ann.file(WIDGET, "zip")).status_code == 200
+    await ann.node.fetcher.wait_committed()
+    await wait_until(lambda: not has(ann, WIDGET, "zip"))
+    assert world.upstream.probes
     assert len(world.upstream.requests) == 1
 
 
