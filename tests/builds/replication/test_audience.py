@@ -91,7 +91,7 @@ class Laptop:
             shared=SharedPaths(swarms=self.teams), may_tell_peers=bool, for_project=lambda *_: PrivacyDecision()
         )
         inventory = SimpleNamespace(trim=bool, find=lambda needs: dict.fromkeys(needs, KeptFile(1, True)))
-        store = SimpleNamespace(vanished=SimpleNamespace(names=frozenset))
+        store = SimpleNamespace(vanished=SimpleNamespace(names=frozenset, reported=frozenset))
         last_copies = SimpleNamespace(record=LastNeeds, check_directories=lambda: None, irreplaceable=dict)
         extras = Extras(self.projects, self.used, privacy)
         planner = Planner(
