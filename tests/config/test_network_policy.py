@@ -18,13 +18,13 @@ def promised(*, has_limit, is_paused, is_metered, charge, is_full):
     uploads = {Purpose.UPLOAD, Purpose.TEAMMATE_COMMAND}
     allowed = set(Purpose)
     if is_paused:
-        allowed -= uploads
+        allowed -= {*uploads, Purpose.BUCKET_UPLOAD}
     if is_metered:  # It downloads only what is requested, and uploads only if `upload_limit` is set.
         allowed &= {Purpose.LINK, *(uploads if has_limit else ())}
     if charge in range(50) and not has_limit:
         allowed.discard(Purpose.UPLOAD)
     if Purpose.UPLOAD not in allowed:  # Background downloads stop together with uploads.
-        allowed -= {Purpose.COPY, Purpose.PROBE, Purpose.FETCH_FOR_PEER, Purpose.BUCKET_UPLOAD}
+        allowed -= {Purpose.COPY, Purpose.PROBE, Purpose.FETCH_FOR_PEER}
     if is_full:
         allowed -= {Purpose.COPY, Purpose.PREFETCH, Purpose.FETCH_FOR_GUEST, Purpose.LINK}
     return allowed

@@ -67,7 +67,7 @@ _RULES: Final = {
     Purpose.PREFETCH_COMPILED: (_ALLOW, _DENY,   _ALLOW,      _ALLOW),
     Purpose.COPY:              (_DENY,  _DENY,   _OPT_IN,     _DENY),
     Purpose.PROBE:             (_DENY,  _DENY,   _OPT_IN,     _ALLOW),
-    Purpose.BUCKET_UPLOAD:     (_DENY,  _DENY,   _OPT_IN,     _ALLOW),
+    Purpose.BUCKET_UPLOAD:     (_DENY,  _DENY,   _ALLOW,      _ALLOW),
     Purpose.BACKGROUND:        (_ALLOW, _DENY,   _ALLOW,      _ALLOW),
     Purpose.LINK:              (_ALLOW, _ALLOW,  _ALLOW,      _DENY),
 }
