@@ -85,6 +85,8 @@ class SlowSources:
                 return await search()
             finally:
                 _current.reset(token)
+                # Tasks that outlive the search inherit `self`. Through this function, they would keep its file open.
+                self._is_upstream_failing = lambda: False
                 self._ended.set()
                 self._needs_rival.set()
 
