@@ -185,7 +185,7 @@ class Exchanges:
 
         The caller must release the connection to the pool.
         """
-        request.head, request.is_logged, request.has_data = None, False, False
+        request.begin_exchange()
         watchdog = self._watchdog(request, url)
         acquired = await self._pool.acquire(url, watchdog)
         request.on_progress()

@@ -62,6 +62,7 @@ class UpstreamRequest:
     is_logged: bool = False  # whether the current wait has been logged
     resume_deadline: float = -math.inf  # see `UpstreamLimits.resume_timeout`
     stalls: int = 0  # see `UpstreamLimits.stall_timeout`
+    range_headers: Sequence[tuple[bytes, bytes]] = ()  # chosen once, so that a hedged request asks for the same bytes
     is_ranged: bool = False  # whether this attempt asks for a part of a zip, which a plain request can replace
     priority: ZipPriority | None = None  # set for the download of a zip
     has_data: bool = False  # whether any of the body has arrived in this attempt
@@ -115,6 +116,12 @@ class UpstreamRequest:
         """Return whether the host itself failed (no connection, or a status such as 503), not just one body."""
         return isinstance(error, Unreachable) or error.attempts[-1].status not in (None, 206, 416)
 
+    def begin_exchange(self) -> None:
+        """Reset the state that timeouts and retries depend on. Call this before connecting."""
+        self.head, self.is_logged, self.has_data = None, False, False
+        self.range_headers = self.transfer.request_headers()
+        self.is_ranged = bool(self.range_headers) and not isinstance(self.transfer, RangeProbe)
+
     def encode(self, url: RequestUrl, via: str | None) -> bytes:
         """Return the bytes of the HTTP request for `url`, which may be the target of a redirect.
 
@@ -123,9 +130,7 @@ class UpstreamRequest:
         host = url.host_header.encode("ascii")
         target = url.target.encode("ascii")
         lines = [b"Host: %b\r\nAccept-Encoding: identity\r\n" % host]
-        range_headers = self.transfer.request_headers()
-        self.is_ranged = bool(range_headers) and not isinstance(self.transfer, RangeProbe)
-        lines += [b"%b: %b\r\n" % header for header in range_headers]
+        lines += [b"%b: %b\r\n" % header for header in self.range_headers]
         lines += [f"{name}: {value}\r\n".encode("latin-1") for name, value in url.credentials]
         if all(name.lower() != "user-agent" for name, _ in url.credentials):
             lines.append(b"User-Agent: p2pmods\r\n")
