@@ -139,7 +139,7 @@ class CacheObserver:
             key = FileKey(module, FileKind.ZIP)
             directories.add((cache.download / key.url_path).parent)
             if (unpacked := self._store.savings.count_if_unpacked(key)) is not None:
-                directories.add(unpacked)
+                self._watched[unpacked] = 0  # It was missing. A second look could hide its creation.
         self._watched |= {directory: modified_at(directory) for directory in directories}
 
     def _update_record(self, record: CacheRecord, wanted: CacheNeeds, served: set[str]) -> None:

@@ -133,7 +133,7 @@ async def test_a_teammate_gets_the_credit_only_when_go_unpacks_the_zip(world, cl
     await add_project(world, bob, LIB, mode=via_git(cache))
     savings = bob.node.store.savings
     await wait_until(lambda: savings.count_if_unpacked(FileKey(LIB, FileKind.ZIP)))
-    assert savings.last_days(1).background_peers.files == 2
+    await wait_until(lambda: savings.last_days(1).background_peers.files == 2)  # The go.mod may follow the zip.
     assert savings.last_days(1).peers.bytes == 0
     cache.unpacked(LIB).mkdir(parents=True)
     await wait_until(lambda: savings.last_days(1).peers.bytes == len(world.zips[LIB]))
