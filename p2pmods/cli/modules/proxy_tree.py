@@ -115,6 +115,10 @@ class ProxyTree:
         self.write(name, [data])
         return True
 
+    def remove(self, name: str) -> None:
+        """Delete a file that `read` has returned. Raises UserError if that fails."""
+        self._with_user_error(name, (self.root / name).unlink)
+
     def sync(self) -> None:
         """Wait until everything that was written is on the disk. Raises UserError if that fails.
 

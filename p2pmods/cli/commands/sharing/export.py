@@ -24,6 +24,7 @@ from p2pmods.cli.client.settings_and_store import data_directory_from_flags, loa
 from p2pmods.cli.commands.building.get import EXIT_FAILURE, fetch_targets, print_failures
 from p2pmods.cli.modules.export_index import write_index
 from p2pmods.cli.modules.get_plan import plan_targets
+from p2pmods.cli.modules.moved_contents import MovedContents, has_other_content
 from p2pmods.cli.modules.proxy_tree import MOVED_TAGS_PREFIX, ProxyTree
 from p2pmods.cli.options import complete_files, with_settings
 from p2pmods.cli.report.last_copies import LIST_FILE, list_sections
@@ -45,7 +46,7 @@ from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.files.manifests import manifest_name, read_manifest
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Collection, Iterator, Mapping, Sequence
 
     from p2pmods.cli.client.sessions import ProxySession
     from p2pmods.go.gomod.h1 import GoSum
@@ -135,7 +136,7 @@ def export(flags: Mapping[str, object], directory: Path, targets: Sequence[str])
     """
     with scratch_directory("export") as scratch:
         groups = _compatible_groups(_split_lists(targets, scratch))
-        return _export_groups(flags, directory, groups) if len(groups) > 1 else _export(flags, directory, targets)
+        return _export_groups(flags, directory, groups if len(groups) > 1 else [targets])
 
 
 def _split_lists(targets: Sequence[str], scratch: Path) -> list[str]:
@@ -173,16 +174,18 @@ def _export_groups(flags: Mapping[str, object], directory: Path, groups: Sequenc
     """Export each group to its own directory, because a module proxy has only one content for each version."""
     tree = ProxyTree(directory)
     others = [tree.subtree(f"{MOVED_TAGS_PREFIX}{number}").root for number in range(1, len(groups))]
-    statuses = [_export(flags, root, group) for root, group in zip([directory, *others], groups, strict=True)]
-    names = join_with_and([printable(str(other), 500) for other in others])
-    warn(
-        f"some tags have moved, so their other contents are in {names}"
-        "\nhint: keep the export; to build with those contents, use their directory, or import the whole export"
-    )
+    moved = MovedContents(tree, first=len(groups))
+    statuses = [_export(flags, root, group, moved) for root, group in zip([directory, *others], groups, strict=True)]
+    if names := [printable(str(other), 500) for other in (*others, *sorted(moved.used))]:
+        warn(
+            f"some tags have moved, so their other contents are in {join_with_and(names)}"
+            "\nhint: keep the export; to build with those contents, list their directory first in GOPROXY, or import "
+            "the whole export"
+        )
     return max(statuses)
 
 
-def _export(flags: Mapping[str, object], directory: Path, targets: Sequence[str]) -> int:
+def _export(flags: Mapping[str, object], directory: Path, targets: Sequence[str], moved: MovedContents) -> int:
     tree = ProxyTree(directory)
     tree.check_writable()
     sumdb = load_settings(flags, show_notices=False).sumdb
@@ -193,7 +196,9 @@ def _export(flags: Mapping[str, object], directory: Path, targets: Sequence[str]
         modules = list(dict.fromkeys(key.module for key in sizes if key.kind is not FileKind.INFO))
         private = [module for module in modules if module.path in private_paths]
         tree.check_free_space((key.url_path, length) for key, length in sizes.items())
-        failed, written = _write_files(tree, files, list(sizes))
+        failed = _keep_earlier_contents(tree, files, verifier, sizes, moved)
+        unwritten, written = _write_files(tree, files, [key for key in sizes if str(key) not in failed])
+        failed |= unwritten
         _write_manifests(tree, Layout(data_directory_from_flags(flags)).modules, private, result.pins)
         if verifier is not None:
             failed |= _write_records(tree, files, verifier, modules)
@@ -279,6 +284,34 @@ def _would_lose_time(tree: ProxyTree, files: SessionFiles, key: FileKey) -> bool
     with suppress(MalformedData):
         if key.kind is FileKind.INFO and parse_info(tree.read(key.url_path, MAX_INFO)).known_time is not None:
             return is_placeholder_info(key.module, files.read(key.url_path))
+    return False
+
+
+def _keep_earlier_contents(
+    tree: ProxyTree, files: SessionFiles, verifier: Verifier | None, keys: Collection[FileKey], moved: MovedContents
+) -> dict[str, str]:
+    """Set aside the contents that `keys` would replace. Return the files that could not be compared, with the reason.
+
+    A version with a checksum record has only one right content, so nothing else is worth keeping.
+    """
+    failed: dict[str, str] = {}
+    existing = (key for key in keys if key.kind is not FileKind.INFO and tree.exists(key.url_path))
+    for module in dict.fromkeys(key.module for key in existing):
+        if _has_record(files, verifier, module):
+            continue
+        own = [key for kind in FileKind if (key := FileKey(module, kind)) in keys]
+        try:
+            is_unchanged = all(tree.has(key.url_path, files.stream(key.url_path)) for key in own)
+            if not is_unchanged and has_other_content(tree, module, own, files.read):
+                moved.set_aside(tree, module)
+        except NotServed as error:
+            failed |= dict.fromkeys(map(str, own), str(error))
+    return failed
+
+
+def _has_record(files: SessionFiles, verifier: Verifier | None, module: ModuleVersion) -> bool:
+    with suppress(NotServed):
+        return verifier is not None and bool(files.read(f"sumdb/{verifier.name}/lookup/{lookup_path(module)}"))
     return False
 
 

@@ -368,5 +368,35 @@ async def test_export_saves_every_needed_content_of_a_moved_tag(
     assert len({file["h1"] for file in why["files"] + why["pinned"] if file["h1"]}) == 4
 
 
+async def test_repeated_exports_keep_each_content_of_a_moved_tag_but_no_damage(sandbox: Sandbox, drive: Path) -> None:
+    lib = ModuleVersion("corp.example/lib", "v1.0.0")
+    mod_key, zip_key = FileKey(lib, FileKind.MOD), FileKey(lib, FileKind.ZIP)
+    mod = f"module {lib.path}\n"
+    zips = {name: zip_of(lib, {"go.mod": mod, "lib.go": f"package {name}\n"}) for name in ("old", "new")}
+    mod_line = f"{lib.path} {lib.version}/go.mod {pin(sandbox.data, mod_key, mod.encode())}\n"
+    for name, content in zips.items():
+        zip_line = f"{lib.path} {lib.version} {pin(sandbox.data, zip_key, content)}\n"
+        write_files(sandbox.home / name, {"go.sum": zip_line + mod_line})
+
+    async def export(name: str) -> str:
+        result = await sandbox.p2pmods("export", drive, sandbox.home / name / "go.sum", GOPRIVATE="corp.example")
+        assert result.status == 0, result
+        assert (drive / zip_key.url_path).read_bytes() == zips[name]
+        assert (drive / mod_key.url_path).read_text() == mod
+        return result.err
+
+    write_files(drive, {zip_key.url_path: "damaged"})
+    assert "moved-tags" not in await export("old")
+    (drive / manifest_name(lib)).write_text("describes the old content")
+    assert str(drive / "moved-tags-1") in await export("new")
+    await export("old")
+    await export("new")
+
+    others = sorted(drive.glob("moved-tags-*"))
+    assert [(other / zip_key.url_path).read_bytes() for other in others] == [zips["old"], zips["new"]]
+    assert [(other / mod_key.url_path).read_text() for other in others] == [mod, mod]
+    assert list(drive.rglob("*.manifest")) == [others[0] / manifest_name(lib)]
+
+
 def test_manifest_is_stored_next_to_the_files_of_its_version() -> None:
     assert manifest_name(COLOR) == "example.com/!colour/v2/@v/v2.3.1.manifest"
