@@ -451,7 +451,7 @@ class Config:
         "`own`; `off` if the environment variable `CI` is set",
         meaning="With `own`, the node [keeps the modules that this machine's projects need](../offline.md#projects). "
         "With `team`, it also announces those modules to its teams and keeps copies for teammates. With `off`, it "
-        "downloads only what a command requests.",
+        "does neither.",
     )
     disk_limit: DiskLimit = setting(
         values.parse_disk_limit,
