@@ -39,6 +39,12 @@ PREFERRED = {
     "swarm leave": "`team leave`",
 }
 
+# The metrics whose descriptions only repeat their names.
+SELF_EXPLANATORY = re.compile(
+    r"given|received|answered|bucket_upload|disk|access_log|http_responses|tls|sumdb_records|held_bytes|held_files"
+    r"|delta|open_connections|requests_total|mesh_offered|projects$"
+)
+
 
 def wrapped(text):
     return textwrap.fill(text, 120, break_long_words=False, break_on_hyphens=False)
@@ -94,8 +100,8 @@ def commands():
 def overlapping():
     rows = command_rows(name for name in PREFERRED if name in app.commands)
     yield table(
-        ("Command", "Description", "Prefer"),
-        [(*cells, PREFERRED.get(path) or PREFERRED[path.split()[0]]) for path, *cells in rows],
+        ("Command", "Prefer"),
+        [(usage, PREFERRED.get(path) or PREFERRED[path.split()[0]]) for path, usage, _ in rows],
     )
 
 
@@ -115,12 +121,16 @@ def metrics():
     node = MagicMock()
     node.commands.store.data = Path()
     components = {name: getattr(node, name) for name in Metrics.__dataclass_fields__}
-    rows = []
+    rows, plain = [], []
     for family in Metrics(**components).collect():
         name = family.name.removeprefix("p2pmods_") + "_total" * (family.type == "counter")
         labels = f"{{{','.join(family._labelnames)}}}" if family._labelnames else ""
-        rows.append((f"`{name}{labels}`", family.documentation))
+        if SELF_EXPLANATORY.match(name):
+            plain.append(f"`{name}{labels}`")
+        else:
+            rows.append((f"`{name}{labels}`", family.documentation))
     yield table(("Metric", "Meaning"), sorted(rows))
+    yield wrapped(f"The other metrics are {', '.join(sorted(plain))}.")
 
 
 SECTIONS = {generator.__name__: generator for generator in (commands, overlapping, settings, metrics)}

@@ -13,7 +13,8 @@ import p2pmods
 from p2pmods.protocol.wire.codec import registered
 
 PAGES = sorted((Path(__file__).parents[2] / "docs" / "internals" / "protocol").glob("*.md"))
-FENCE = re.compile(r"^\*\*(\w+)\*\*\n\n```(hex|frame)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+FENCE = re.compile(r"^```(hex|frame)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+ENTRY = re.compile(r"^(\w+)((?: .*\n)+)", re.MULTILINE)  # Further lines of an example are indented.
 
 
 class Example(NamedTuple):
@@ -25,7 +26,10 @@ class Example(NamedTuple):
 def examples() -> list[Example]:
     texts = [page.read_text("utf-8") for page in PAGES]
     return [
-        Example(language, name, bytes.fromhex(data)) for text in texts for name, language, data in FENCE.findall(text)
+        Example(language, name, bytes.fromhex(data))
+        for text in texts
+        for language, block in FENCE.findall(text)
+        for name, data in ENTRY.findall(block)
     ]
 
 

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import re
-from pathlib import Path
-
 import pytest
 
 from p2pmods.base.errors import MalformedData
@@ -21,14 +18,13 @@ from p2pmods.protocol.membership.messages import (
     Ping,
 )
 from p2pmods.protocol.wire.codec import decode, encode
+from tests.protocol.documented_messages import EXAMPLES
 
-PAGE = Path(__file__).parents[3] / "docs" / "internals" / "protocol" / "membership.md"
 ACCUSATION = Accusation(bytes(32), bytes(8), 1, bytes(32), bytes(64))
 
 
 def test_the_example_accusation_is_signed() -> None:
-    [example] = re.findall(r"\*\*Gossip\*\*\n\n```hex\n([0-9a-f\n]+)```", PAGE.read_text(encoding="utf-8"))
-    gossip = decode(bytes.fromhex(example))
+    [gossip] = [decode(example.data) for example in EXAMPLES if example.name == "Gossip"]
     gossip.news.accusations[0].check()
 
 
