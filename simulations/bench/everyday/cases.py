@@ -64,6 +64,8 @@ class Case:
     teammate: Teammate | None = None
     preparation: str = ""
     route: str = "node"  # For private modules.
+    has_team: bool = True
+    blocked_host: str = ""  # A firewall drops the packets to this host.
     until_quiet: bool = False
     requests_per_minute: int = 0  # What each upstream host allows a machine, or 0 for no limit.
 
@@ -79,6 +81,7 @@ _SERVICE: Final = {
 }
 _CADDY: Final = Workload("caddy", KNOWN_GRAPHS["caddy"], additions=(_MUX,))
 _SMALL: Final = Workload("cobra", additions=(f"{_COBRA}@v1.9.1",))
+_LARGE_GRAPH: Final = Workload("viper", "github.com/spf13/viper@v1.16.0", additions=(_MUX,))
 _WEB: Final = Workload("gin", imports=(_GIN,), additions=(f"{_GIN}@v1.10.1",))
 _COLD_COMMANDS: Final = {
     "small": (_SMALL, f"go get {_COBRA}"),
@@ -140,6 +143,8 @@ CASES: Final = {
     "load-team": replace(_LOAD, teammate=Teammate.IDLE),
     "quiet": replace(_LOAD, until_quiet=True),
     "quiet-team": replace(_LOAD, teammate=Teammate.IDLE, until_quiet=True),
+    "large-graph": Case(_LARGE_GRAPH, (Step("go list -deps ."),), 20, has_team=False, until_quiet=True),
+    "firewall": Case(_SMALL, (Step(f"go get {_COBRA}", Allowance(1.15, 0.3)),), 20, blocked_host="github.com"),
     "rate-limit": Case(
         _CADDY,
         (Step(f"go get {_MUX}", _ONE_SECOND, is_in_empty_module=True),),

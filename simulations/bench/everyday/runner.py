@@ -79,7 +79,9 @@ def everyday_results(
 
 def _run_case(site: Site, case: Case, *, has_node: bool) -> list[Sample]:
     site.push_tag(OLD_TAG)
-    nodes = _set_up_team(site, case) if has_node else []
+    if case.blocked_host:
+        site.block(case.blocked_host)
+    nodes = _set_up_nodes(site, case) if has_node else []
     if case.preparation:
         site.laptop.shell(case.preparation, site.laptop.module(is_empty=False))
     if nodes and not case.requests_per_minute:  # With a limit, the background work is what the case measures.
@@ -96,8 +98,11 @@ def _run_case(site: Site, case: Case, *, has_node: bool) -> list[Sample]:
         return samples
 
 
-def _set_up_team(site: Site, case: Case) -> list[Laptop]:
-    """Set up p2pmods as a user does, and let the case's teammate run the commands. Return the team."""
+def _set_up_nodes(site: Site, case: Case) -> list[Laptop]:
+    """Set up p2pmods as a user does, and let the case's teammate run the commands. Return the machines."""
+    if not case.has_team:
+        site.laptop.p2pmods("on", "--yes")
+        return [site.laptop]
     invite = find_invite(site.laptop.p2pmods("team", "create", TEAM, "--yes", "--private-via", case.route))
     if case.teammate is None:
         return [site.laptop]

@@ -26,9 +26,9 @@ from simulations.bench.everyday.mirrors import EMPTY_GO_MOD
 from simulations.bench.process_usage import read_usage
 from simulations.bench.remote_upstream import certificate, issue_certificate, running_tool
 from simulations.bench.workspace import LAPTOP_CORES, ROOT
-from simulations.lab.external_services import CODE_HOST, code_host_names
+from simulations.lab.external_services import CODE_HOST, NETNS_CONFIG, code_host_names
 from simulations.lab.machines import base_environ
-from simulations.lab.netns import in_namespace, open_lab
+from simulations.lab.netns import INTERNAL_UPSTREAM, in_namespace, open_lab
 from simulations.lab.workstation import Workstation
 from simulations.virtual.git_repos import GitHost
 
@@ -92,6 +92,12 @@ class Site:
         """Release a version of the private module."""
         files = {"go.mod": f"module {PRIVATE_MODULE}\n\ngo 1.24\n", "library.go": f"package library // {tag}\n"}
         self.git_host.commit(PRIVATE_MODULE, files, tag)
+
+    def block(self, host: str) -> None:
+        """Let the laptop resolve `host` to an address whose packets the router drops."""
+        self.lab.router.run("ip", "route", "add", "blackhole", INTERNAL_UPSTREAM)
+        with (NETNS_CONFIG / self.laptop.host.namespace / "hosts").open("a") as hosts:
+            hosts.write(f"{INTERNAL_UPSTREAM} {host}\n")
 
     def weaken_teammates_wifi(self) -> None:
         self.teammate.host.run("tc", "qdisc", "add", "dev", "eth0", "root", *_WEAK_WIFI.split())
