@@ -7,15 +7,14 @@ from enum import IntEnum
 from itertools import count
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.go.gomod.gosumdb import PUBLIC_NAME
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.testing.modzips import make_module_zip
-from p2pmods.testing.sumdb import ForkableLog
 from simulations.bench.upstream import Publisher
 from simulations.lab.commute.itinerary import MAX_HOTSPOT_VISITS
 from simulations.lab.day.catalog import go_mod, go_source
 from simulations.lab.day.company import GITHUB_HTTPS, SELF_HOSTED_HTTPS
 from simulations.lab.day.library import Library
+from simulations.lab.second_key import public_log
 from simulations.lab.synthetic_projects import write_project
 from simulations.lab.year.disks import hash_files
 from simulations.lab.year.oracle import Origin, Version
@@ -42,7 +41,7 @@ _TAG: Final = "v1.0.0"
 def write_public_modules(directory: Path) -> Project:
     """Write every public module that a week can use, and the checksum database."""
     publisher = Publisher()
-    publisher.log = ForkableLog(PUBLIC_NAME, "commute")
+    publisher.log = public_log("commute")
     sizes = {ModuleVersion(path, _TAG): size for size in Size for path in _public_paths(size)}
     for module, size in sizes.items():
         files = _contents(module.path, size)

@@ -8,10 +8,9 @@ from collections import defaultdict
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.go.gomod.gosumdb import PUBLIC_KEY, PUBLIC_NAME
+from p2pmods.go.gomod.gosumdb import PUBLIC_KEY
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.testing.modzips import make_module_zip
-from p2pmods.testing.sumdb import ForkableLog
 from simulations.bench.children import Child
 from simulations.bench.nodes import running_node
 from simulations.bench.plan import FULL
@@ -20,6 +19,7 @@ from simulations.bench.workspace import Proxy, open_workspace, users_proxy
 from simulations.lab.day.toolchain import newer_toolchain
 from simulations.lab.github import GITHUB
 from simulations.lab.projects import VERIFICATION_TIMEOUT
+from simulations.lab.second_key import public_log
 from simulations.lab.synthetic_projects import write_project
 
 if TYPE_CHECKING:
@@ -100,7 +100,7 @@ def synthetic_catalog(directory: Path, go: Path) -> Catalog:
     such as `go list -m all` request.
     """
     publisher = Publisher()
-    publisher.log = ForkableLog(PUBLIC_NAME, "day")
+    publisher.log = public_log("day")
     owners = [f"{GITHUB}/gopher" if number < _LIBRARIES_ON_GITHUB else "example.org" for number in range(_LIBRARIES)]
     libraries = [f"{owner}/lib{number}" for number, owner in enumerate(owners)]
     tools = [f"example.org/tool{number}" for number in range(_TOOLS)]

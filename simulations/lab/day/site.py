@@ -29,6 +29,7 @@ from simulations.lab.github import GITHUB
 from simulations.lab.machines import base_environ, running_upstream
 from simulations.lab.name_server import running_name_server
 from simulations.lab.netns import open_lab
+from simulations.lab.second_key import add_second_key, go_needs_second_key, with_keys
 from simulations.lab.ssh_host import running_ssh_host
 from simulations.lab.tunnel import tunnel
 
@@ -89,6 +90,8 @@ def copy_checkout(checkout: Path, directory: Path, sumdb_key: str) -> Path:
     package = shutil.copytree(checkout / "p2pmods", directory / "p2pmods")
     (package / STAMP_FILE).write_text(find_version(checkout / "p2pmods"))
     _replace_key(next(package.glob("**/gomod/gosumdb.py")), sumdb_key)  # Older checkouts have another layout.
+    if go_needs_second_key():
+        add_second_key(directory, sumdb_key)
     return directory
 
 
@@ -96,7 +99,7 @@ def _replace_key(file: Path, key: str) -> None:
     data = file.read_bytes()
     if PUBLIC_KEY.encode() not in data or len(key) != len(PUBLIC_KEY):
         raise BenchFailed(f"cannot replace the key of {PUBLIC_NAME} in {file}")
-    file.write_bytes(data.replace(PUBLIC_KEY.encode(), key.encode()))
+    file.write_bytes(with_keys(data, key))
 
 
 class Site:

@@ -9,10 +9,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.go.gocmd.run_go import read_go_env
-from p2pmods.go.gomod.gosumdb import PUBLIC_KEY, PUBLIC_NAME
+from p2pmods.go.gomod.gosumdb import PUBLIC_NAME
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
 from simulations.lab.machines import PORT
+from simulations.lab.second_key import with_keys
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -49,7 +50,7 @@ def newer_toolchain(go: Path, sumdb_key: str) -> Toolchain:
     newer = _NEWER_RELEASE + installed[len(_NEWER_RELEASE) :]
     executable = Path(settings["GOROOT"], "bin/go").read_bytes()
     executable = executable.replace(installed.encode(), newer.encode())
-    executable = executable.replace(PUBLIC_KEY.encode(), sumdb_key.encode())
+    executable = with_keys(executable, sumdb_key)
     tools = Path(settings["GOTOOLDIR"])
     compiler = _COMPILER.format(release=_NEWER_RELEASE, installed=shlex.quote(str(tools / "compile")))
     files = {

@@ -18,7 +18,7 @@ import trio
 from p2pmods.go.gomod.gosumdb import PUBLIC_NAME
 from p2pmods.go.gomod.module import ModuleVersion, unescape_path
 from simulations.lab.upstream import LabUpstream
-from simulations.lab.workshop.keys import CosignedLog
+from simulations.lab.workshop.keys import cosigned_log
 
 RECORDS: Final = "records"
 _DATABASE: Final = f"/sumdb/{PUBLIC_NAME}/"
@@ -28,7 +28,7 @@ _SPACING: Final = 257  # Unrelated records before each new one, so that no two s
 class GrowingUpstream(LabUpstream):
     def __init__(self, root: Path) -> None:
         super().__init__(root, frozenset())
-        self._log = CosignedLog()
+        self._log = cosigned_log()
         self._unrecorded = {str(file.relative_to(root / RECORDS)) for file in (root / RECORDS).rglob("*@*")}
         self._withheld = ""
 

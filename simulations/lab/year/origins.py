@@ -6,14 +6,13 @@ import random
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.go.gomod.gosumdb import PUBLIC_NAME
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.testing.modzips import make_module_zip
-from p2pmods.testing.sumdb import ForkableLog
 from simulations.bench.upstream import Publisher
 from simulations.lab.day.catalog import GO_LINE, go_mod, go_source
 from simulations.lab.day.company import ROUTES
 from simulations.lab.day.library import Library
+from simulations.lab.second_key import public_log
 from simulations.lab.synthetic_projects import write_project
 from simulations.lab.upstream import GONE_SUFFIX
 from simulations.lab.year.disks import hash_files
@@ -37,7 +36,7 @@ _PUBLIC_RELEASES: Final = 6
 def write_public_modules(directory: Path) -> Project:
     """Write every public version that a year can use, and the checksum database."""
     publisher = Publisher()
-    publisher.log = ForkableLog(PUBLIC_NAME, "year")
+    publisher.log = public_log("year")
     paths = [_LARGE, *map(_public_path, range(_PUBLIC_MODULES))]
     modules = [ModuleVersion(path, _tag(number)) for path in paths for number in range(_PUBLIC_RELEASES)]
     for module in modules:
