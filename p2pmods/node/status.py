@@ -94,6 +94,8 @@ class StatusReporter:
             report["bucket"] = bucket
         if (https := self.api.server.https) is not None:
             report["https"] = {"url": self.api.server.https_url, "expires": https.certificate.expires_at()}
+        if versions := self.sharing.build_cache.unsupported_go():
+            report["unsupported_go"] = versions
         if core.gonoproxy_guard.has_removed_line:
             report["gonoproxy_withdrawn"] = True
         if self.api.server.docker is not None:

@@ -14,6 +14,7 @@ import trio
 
 from p2pmods.base.concurrency.waiting_clients import Waiters, client_waits
 from p2pmods.base.errors import PeerRefused
+from p2pmods.go.gocmd.release import GoRelease
 from p2pmods.go.gocmd.run_go import find_go
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
@@ -28,6 +29,7 @@ from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
 from p2pmods.sources.upstream.vcs import client as vcs_client
 from simulations import upstream_faults as faults
 from tests.builds.projects.samples import add_project
+from tests.go_commands import go, on_linux
 from tests.mesh.link_traffic import record_link_traffic
 from tests.mesh.private_swarms import join
 from tests.mesh.public_swarm import replace_public_swarm
@@ -155,6 +157,20 @@ async def test_nodes_git_login_is_used_only_with_vcs_credentials(world, is_allow
     async with world.node(private=LIB, vcs_credentials=is_allowed, environ=host.machine("home")) as node:
         await node.get(f"/{LIB}/@v/list")
     assert bool(host.take_sent()) == is_allowed
+
+
+@pytest.mark.go
+@on_linux
+@pytest.mark.parametrize("version", ["1.27.3", "1.28.0"])
+async def test_git_is_not_run_for_a_restricted_build(world, monkeypatch, version):
+    monkeypatch.setattr("p2pmods.builds.sessions.go_sessions.release_of", lambda _: GoRelease(version))
+    host = MeteredHost(world.directory / "host")
+    async with world.node(private=LIB, environ={"PATH": os.environ["PATH"]}) as node:
+        environ = host.machine("home", GOPROXY=node.node.url, GONOPROXY="none", GORESTRICTEDBUILD="1")
+        home = world.directory / "home"
+        (home / "go.mod").write_text(f"module app\ngo 1.21\nrequire {LIB} v1.0.0\n")
+        result = await go(node, home, f"build -n -mod=mod {LIB}/p", check=False, **environ)
+    assert (result.returncode == 0) == bool(host.take_sent()) == (version == "1.27.3"), result.stderr
 
 
 async def test_unused_node_sends_nothing_to_its_upstream(world):

@@ -289,6 +289,7 @@ class StatusReport(TypedDict):
     compiled: NotRequired[BuildCacheTraffic]
     https: NotRequired[HttpsReport]  # only if `tls_cert` is set
     docker: NotRequired[DockerReport]  # only if `docker` is set
+    unsupported_go: NotRequired[list[str]]  # the Go versions in use whose compiled packages cannot be shared
     gonoproxy_withdrawn: NotRequired[bool]  # present once the node has removed its GONOPROXY from Go's settings
     serves_remote: NotRequired[bool]  # whether `listen` is an address other than loopback
     rules: NotRequired[RulesReport]

@@ -174,6 +174,7 @@ class BuildDownload:
                     cache.put,
                     compiled,
                     content,
+                    self.build.release,
                     min_free_bytes=self.build.limits.min_free_bytes,
                     may_write=self.may_write,
                 )

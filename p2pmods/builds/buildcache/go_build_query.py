@@ -18,9 +18,11 @@ import trio
 from p2pmods.base.concurrency.subprocesses import LimitExceeded, run_bounded
 from p2pmods.base.errors import P2pmodsError, UserError, describe_error, printable
 from p2pmods.builds.buildcache.eligibility import is_stock_toolchain, unshareable_reason
-from p2pmods.builds.buildcache.gocache import GoCache
+from p2pmods.builds.buildcache.gocache import GoCache, has_valid_build_id
 from p2pmods.builds.buildcache.scratch_caches import linked_view, scratch_directory
 from p2pmods.go.gocmd.project import read_bounded
+from p2pmods.go.gocmd.release import GoRelease
+from p2pmods.go.gocmd.toolchain_selection import local_go
 from p2pmods.go.gomod.modfile import MAX_GO_MOD, read_statements, unquote
 from p2pmods.protocol.buildcache import MAX_NAME, STDLIB, CompiledPackage, make_tag
 
@@ -32,7 +34,7 @@ if TYPE_CHECKING:
     from p2pmods.go.gocmd.arguments import GoCommand
 
 _COMPILING_COMMANDS: Final = ("build", "fix", "install", "run", "test", "vet")
-RECOMPILE_MARKER: Final = "p2pmods"  # Passed to `go list -f`, so that the node can recognize its own compilations.
+RECOMPILE_MARKER: Final = "-p2pmods"  # The -ldflags of the node's own compilations, which link nothing.
 # Only these flags are passed on when the node runs `go` itself. It therefore never finds entries that contain
 # anything of the project, as those built with -overlay, -pgo or -cover do.
 _BOOLEAN_FLAGS: Final = ("trimpath", "race", "msan", "asan")
@@ -54,6 +56,7 @@ _CGO_FIELDS: Final = {"CgoFiles", "SwigFiles", "SwigCXXFiles"}
 _FILE_FIELDS: Final = ("GoFiles", "SFiles", "HFiles", "SysoFiles", "EmbedFiles", *sorted(_CGO_FIELDS))
 _FIELDS: Final = ",".join(("ImportPath", "Name", "Dir", "Standard", "Module", "Imports", *_FILE_FIELDS))
 _MAX_ZIPHASH: Final = 100  # Bytes.
+_FORMAT_SAMPLES: Final = 3  # Archives that may be read to recognize their format.
 
 
 class NoCache(UserError):
@@ -62,6 +65,10 @@ class NoCache(UserError):
 
 class NotShared(UserError):
     """The build's flags or toolchain rule out sharing."""
+
+
+class UnknownFlag(UserError):
+    """This release of `go` lacks a flag that the node relies on."""
 
 
 def compiles(command: GoCommand) -> bool:
@@ -115,11 +122,13 @@ class PackageListing:
     """The packages of a build that may be shared.
 
     `packages` are in the cache, and are ordered so that each follows its dependencies. `missing` names those that are
-    not in the cache.
+    not in the cache. `is_understood` says whether the node can find and check what this release of `go` has
+    compiled, and is None if the cache has nothing that would show it.
     """
 
     packages: list[Package]
     missing: set[str]
+    is_understood: bool | None = None
 
     def with_dependencies(self, packages: Sequence[Package]) -> list[Package]:
         """Return `packages` and everything that they import, directly or not, in the order of the listing."""
@@ -150,6 +159,7 @@ class Build:
     cache: GoCache = field(default=GoCache(Path()))
     goroot: Path = Path()
     module_cache: Path = Path()
+    release: GoRelease = field(default=GoRelease())
     variant: bytes = b""
     modules: frozenset[str] = frozenset()
     hashes: Mapping[str, str] = field(default_factory=dict, compare=False, repr=False)
@@ -174,7 +184,7 @@ class Build:
 
     async def create_cache(self) -> None:
         """Have `go` create the cache's directories. Raises UserError."""
-        await self.run_go("list", "-n", "-export", "errors", settings={"GO111MODULE": "off"})
+        await self.run_go("list", "-n", "-f={{.Stale}}", "unicode/utf8", settings={"GO111MODULE": "off"})
 
     @asynccontextmanager
     async def recompiled(
@@ -189,11 +199,12 @@ class Build:
             await trio.to_thread.run_sync(self._copy_dependencies, private, listing, packages)
             # A flag without a package pattern applied only to the user's targets, not to these dependencies.
             flags = [flag for flag in self.flags if not re.match(r"-test$|-(gc|asm)flags=\s*-", flag)]
-            options = ["-e", "-export", f"-f={RECOMPILE_MARKER}", *flags, *["-p=1"] * in_background, "--"]
+            command = ["build"] if self.release.separates_export_data else ["list", "-e", "-export"]
+            options = [f"-ldflags={RECOMPILE_MARKER}", *flags, *["-p=1"] * in_background, "--"]
             settings = {"GOCACHE": str(private.directory), "GOTMPDIR": str(scratch)}
             for names in _batches([package.name for package in packages]):
                 await self.run_go(
-                    *("list", *options, *names),
+                    *(*command, *options, *names),
                     settings=settings,
                     timeout=self.limits.compile_timeout,
                     in_background=in_background,
@@ -234,20 +245,22 @@ class Build:
         except (LimitExceeded, OSError) as error:
             raise UserError(f"`go {arguments[0]}` failed: {describe_error(error)}") from error
         if result.status != 0:
-            raise UserError(
+            kind = UnknownFlag if result.stderr.startswith(b"flag provided but not defined") else UserError
+            raise kind(
                 f"`go {arguments[0]}` failed: {printable(result.stderr[-500:].decode(errors='replace').strip(), 500)}"
             )
         return result.stdout.decode(errors="replace")
 
     def _build_ids(self, graph: Path) -> dict[str, str]:
-        """Read the build ID of each package from an action graph. Raises UserError."""
+        """Read the build ID of each cached package from an action graph. One in an unknown format has none."""
         found = defaultdict(set)
+        mode = "build-export" if self.release.separates_export_data else "build"
         try:
             for action in json.loads(read_bounded(graph, self.limits.max_go_output)):
-                if action["Mode"] == "build" and "BuildID" in action:
-                    found[action["Package"]].add(action["BuildID"])
-        except (ValueError, TypeError, KeyError) as error:
-            raise UserError("this version of `go` writes its action graph in an unknown format") from error
+                if action["Mode"] == mode and "BuildID" in action:
+                    found[action["Package"]].add(str(action["BuildID"]))
+        except (UserError, ValueError, TypeError, KeyError):
+            return {}
         # A package that is also compiled for a test appears twice, and the graph does not say which is which.
         return {name: ids.pop() for name, ids in found.items() if len(ids) == 1}
 
@@ -256,6 +269,7 @@ class Build:
         # Only packages that contain no code from the project itself.
         sources_by_package: dict[str, frozenset[SourceModule]] = {"C": frozenset()}
         listing, read_source = PackageListing([], set()), cache(_read_source)
+        has_cached = False
         for package in _parse_json_stream(output):
             name, module, imports = package["ImportPath"], self._shareable_module(package), package.get("Imports", ())
             if (
@@ -271,6 +285,7 @@ class Build:
             sources_by_package[name] = direct_sources.union(*map(sources_by_package.__getitem__, imports))
             if package.get("Name") == "main" or name == "unsafe":  # A program contains the project's settings.
                 continue
+            has_cached |= module == STDLIB and "GoFiles" in package and not package.get("Stale")
             if (entry := self.cache.find(build_ids[name]) if name in build_ids else None) is None:
                 listing.missing.add(name)
                 continue
@@ -279,7 +294,19 @@ class Build:
             listing.packages.append(
                 Package(compiled, entry, imports, sources_by_package[name], uses_cgo, module_zip, files)
             )
-        return listing
+        if has_cached and not listing.packages and self.cache.exists():
+            return replace(listing, is_understood=False)
+        return replace(listing, is_understood=self._knows_format(listing.packages))
+
+    def _knows_format(self, packages: Sequence[Package]) -> bool | None:
+        """Return whether one of the smallest archives has a valid build ID, or None if none can be read."""
+        is_known = None
+        for package in sorted(packages, key=lambda package: package.entry.size)[:_FORMAT_SAMPLES]:
+            with suppress(OSError):
+                content = self.cache.read(package.compiled)
+                if is_known := has_valid_build_id(package.entry.action, content, self.release):
+                    break
+        return is_known
 
     def _shareable_module(self, package: Mapping[str, Any]) -> str | None:
         """Return the package's module as PATH@VERSION, STDLIB for the standard library, or None if it is unshared.
@@ -321,6 +348,10 @@ async def describe_build(go: Path, command: GoCommand, scratch: Path, limits: Bu
         raise NotShared(reason)
     if not await trio.to_thread.run_sync(is_stock_toolchain, tools):
         raise NotShared(f"the compiler or assembler in {tools} has been replaced")
+    release = GoRelease(local_go(go_env).version)
+    if release.restricts(command) and go_env.get("CGO_ENABLED") == "1":
+        environ["CGO_ENABLED"] = go_env["CGO_ENABLED"] = "0"
+    environ["GORESTRICTEDBUILD"] = "0"  # It would apply to the node's `go build`, but not to its `go list`.
     variant = [go_env.get(name, "") for name in _VARIANT_SETTINGS]
     variant += [" ".join(flags.get(name, ())) for name in (*_BOOLEAN_FLAGS, *_PER_PACKAGE_FLAGS)]
     hashes = (
@@ -330,6 +361,8 @@ async def describe_build(go: Path, command: GoCommand, scratch: Path, limits: Bu
     )
     return replace(
         build,
+        environ=environ,
+        release=release,
         cache=GoCache(gocache),
         goroot=goroot,
         module_cache=module_cache,

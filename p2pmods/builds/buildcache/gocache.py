@@ -30,13 +30,16 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
+    from p2pmods.go.gocmd.release import GoRelease
     from p2pmods.protocol.buildcache import CompiledPackage
 
 _LINE: Final = re.compile(rb"v1 ([0-9a-f]{64}) ([0-9a-f]{64}) +([0-9]+) +([0-9]+)\n")
 _LINE_SIZE: Final = 175
-# See cmd/internal/buildid.ReadFile. The two halves of a build ID are prefixes of the action's hash and the content's
-# hash.
-_HEAD: Final = re.compile(rb'!<arch>\n__\.PKGDEF[^\n]*\ngo object [^\n]*\nbuild id "(([\w-]{20})/([\w-]{20}))"\n')
+# See cmd/internal/buildid.ReadFile. A build ID has a prefix of the action's hash, and then of each content hash.
+_HEAD: Final = re.compile(
+    rb"!<arch>\n__\.PKGDEF {7}[0-9 ]{32}(?=.{10}`\n)(?P<size>[1-9][0-9]*) *`\n"
+    rb'(?P<export>)go object [^\n]*\nbuild id "(?P<id>[\w/-]+)"\n'
+)
 _HEAD_SIZE: Final = 1024
 _BUILD_ID_HASH_BYTES: Final = 15  # Bytes of each hash in a build ID.
 SUBDIRECTORIES: Final = tuple(f"{number:02x}" for number in range(256))
@@ -87,7 +90,7 @@ class GoCache:
         return entry is not None and (entry.output, entry.size, entry.is_downloaded) == expected
 
     def find(self, build_id: str) -> Entry | None:
-        """Return the entry of the action whose hash begins with the first half of `build_id`."""
+        """Return the entry of the action whose hash begins with the first part of `build_id`."""
         with suppress(OSError, ValueError):
             prefix = base64.urlsafe_b64decode(build_id.partition("/")[0]).hex()
             for name in os.listdir(self.directory / prefix[:2]):  # noqa: PTH208 - avoids thousands of Paths
@@ -125,14 +128,20 @@ class GoCache:
         return kind and f"it is on a network file system ({kind})"
 
     def put(
-        self, compiled: CompiledPackage, content: bytes, *, min_free_bytes: int, may_write: Callable[[], bool]
+        self,
+        compiled: CompiledPackage,
+        content: bytes,
+        release: GoRelease,
+        *,
+        min_free_bytes: int,
+        may_write: Callable[[], bool],
     ) -> bool:
         """Add a downloaded package, and return whether the cache now has it.
 
         `may_write` is called right before each file is created. Raises MalformedData if the archive is invalid, and
         OSError if writing fails or would leave less than `min_free_bytes` on the disk.
         """
-        check_archive(compiled, content)
+        check_archive(compiled, content, release)
         if shutil.disk_usage(self.directory).free - len(content) < min_free_bytes:
             raise OSError(errno.ENOSPC, "the disk is nearly full")
         line = f"v1 {compiled.action.hex()} {compiled.output.hex()} {compiled.size:20} {0:20}\n".encode()
@@ -198,30 +207,43 @@ def _create(path: Path, content: bytes, may_write: Callable[[], bool]) -> bool:
     return True
 
 
-def check_archive(compiled: CompiledPackage, content: bytes) -> None:
-    """Raise MalformedData unless `content` has the attested hash and a correct build ID for the action.
+def check_archive(compiled: CompiledPackage, content: bytes, release: GoRelease) -> None:
+    """Raise MalformedData unless `content` has the attested hash and the build ID that `release` would give it.
 
-    The `go` command trusts the build ID, and derives the action IDs of all importers from it. If a forged archive
-    could carry the genuine archive's ID, packages compiled on top of it would look genuine, and this node would sign
-    them.
+    The `go` command trusts the build ID, and derives the action IDs of all importers from it. If forged export data
+    could carry the genuine ID, packages compiled on top of it would look genuine, and this node would sign them.
+
+    Since Go 1.28, importers depend only on the hash of the export data. A forgery of the object code alone leaves
+    their action IDs unchanged, but also their archives, because the compiler does not read it. The linker does, and
+    its action ID covers the object code's hash.
     """
     if len(content) != compiled.size or hashlib.sha256(content).digest() != compiled.output:
         raise MalformedData(compiled.package, "hash does not match the signed hash")
-    head = _HEAD.match(content[:_HEAD_SIZE])
-    if head is None or head[2] != _build_id_half(compiled.action):
-        raise MalformedData(compiled.package, "build ID does not match the signed action ID")
+    if not has_valid_build_id(compiled.action, content, release):
+        raise MalformedData(compiled.package, "build ID does not match the signed action ID and the content")
+
+
+def has_valid_build_id(action: bytes, content: bytes, release: GoRelease) -> bool:
+    """Return whether the archive has the build ID that `release` computes for it.
+
+    The archive must not choose the form of its ID. Every release reads the other form without an error, but then
+    takes a part that does not cover the export data.
+    """
+    if (head := _HEAD.match(content[:_HEAD_SIZE])) is None:
+        return False
     # As in cmd/internal/buildid.FindAndHash, the ID is hashed as zeros. It occurs in the export data and in the
     # object file.
-    second = content.find(head[1], head.end())
-    hasher, view, at = hashlib.sha256(), memoryview(content), 0
-    for start in (head.start(1), second)[: 1 + (second > 0)]:
-        hasher.update(view[at:start])
-        hasher.update(bytes(len(head[1])))
-        at = start + len(head[1])
-    hasher.update(view[at:])
-    if head[3] != _build_id_half(hasher.digest()):
-        raise MalformedData(compiled.package, "build ID does not match the content")
+    build_id = head["id"]
+    blank = bytes(len(build_id))
+    if release.separates_export_data:
+        start = head.start("export")
+        end = start + int(head["size"])
+        sections = [section.replace(build_id, blank, 1) for section in (content[start:end], content[end:])]
+    else:
+        sections = [content.replace(build_id, blank, 2)]
+    digests = [action, *(hashlib.sha256(section).digest() for section in sections)]
+    return build_id == b"/".join(map(_build_id_part, digests))
 
 
-def _build_id_half(digest: bytes) -> bytes:
+def _build_id_part(digest: bytes) -> bytes:
     return base64.urlsafe_b64encode(digest[:_BUILD_ID_HASH_BYTES])

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 import random
+import time
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -22,6 +23,7 @@ from p2pmods.builds.buildcache.attestation_rules import Attester
 from p2pmods.builds.buildcache.command_history import CommandHistory
 from p2pmods.builds.buildcache.conflicts import ConflictHandler
 from p2pmods.builds.buildcache.download import BuildDownload, choose_downloads, request_attestations
+from p2pmods.builds.buildcache.go_build_query import PackageListing, UnknownFlag
 from p2pmods.builds.buildcache.index import BuildCacheIndex
 from p2pmods.builds.buildcache.report import traffic_report
 from p2pmods.builds.buildcache.reproducibility_check import SourceChecker, Verdict
@@ -59,6 +61,7 @@ if TYPE_CHECKING:
 log = structlog.get_logger()
 
 CACHE_POLL_INTERVAL: Final = 0.03  # Seconds between checks of whether `go` has created its cache.
+UNSUPPORTED_GO_AGE: Final = 24 * 3600.0  # Seconds after its last build for which such a release is reported.
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +123,14 @@ class BuildCache:
         # Hashes of the downloaded archives that have been spot-checked.
         self._spot_checked: BoundedDict[bytes, None] = BoundedDict(limits.max_compiled_packages)
         self._cleanup_due = trio.Event()
+        # The Go version of each directory's last build, and its time, if the node did not understand it.
+        self._unsupported: BoundedDict[Path, tuple[str, float]] = BoundedDict(100)
+
+    def unsupported_go(self) -> list[str]:
+        """Return the Go versions that are in use, but whose compiled packages the node cannot find or check."""
+        oldest = time.time() - UNSUPPORTED_GO_AGE
+        versions = {version for version, at in list(self._unsupported.values()) if at > oldest}
+        return sorted(versions) if versions and self.is_on() else []
 
     def is_on(self) -> bool:
         return is_on(self._data)
@@ -342,7 +353,17 @@ class BuildCache:
     async def _index_results(self, download: BuildDownload, *, in_background: bool) -> None:
         """Record the packages that may be signed, and compare them with what teammates have signed."""
         build, in_thread = download.build, trio.to_thread.run_sync
-        listing = await build.list_packages(in_background=in_background and build in self._listed)
+        try:
+            listing = await build.list_packages(in_background=in_background and build in self._listed)
+        except UnknownFlag:
+            listing = PackageListing([], set(), is_understood=False)
+        if listing.is_understood is False:
+            log.warning("cannot share the compiled packages of this Go version", version=build.release.version)
+            self._unsupported[build.directory] = build.release.version, time.time()
+            self._listed[build] = trio.current_time(), None
+            return
+        if listing.is_understood:
+            self._clear_unsupported(build)
         may_recompile = not in_background or self._may_compile_in_background()
         compiled_here = await self._attester.select(
             build, listing, may_recompile=may_recompile, in_background=in_background
@@ -362,6 +383,11 @@ class BuildCache:
         last = listing.packages[-1].compiled if listing.packages and not listing.missing else None
         self._listed[build] = trio.current_time(), last
         log.info("indexed the compiled packages of a build", compiled_here=len(compiled_here), taken=len(downloaded))
+
+    def _clear_unsupported(self, build: Build) -> None:
+        for directory, (version, _) in list(self._unsupported.items()):
+            if directory == build.directory or version == build.release.version:
+                del self._unsupported[directory]
 
     async def _on_conflict_report(self, call: PeerRequest) -> None:
         conflict: AttestationConflict = call.message

@@ -235,7 +235,7 @@ def _inspect(process: psutil.Process, program: Path, environ: Mapping[str, str])
     is_local, earliest_start = is_same_user_and_namespace(process), _earliest_start(process)
     has_same_files = sys.platform != "linux" or Path(f"/proc/{process.pid}/root").samefile("/")
     command = read_go_command(process, environ)
-    if command is None or not command.name or command.flags.get("f") == RECOMPILE_MARKER:
+    if command is None or not command.name or command.flags.get("ldflags") == RECOMPILE_MARKER:
         return None
     if has_same_files and not find_tools(program, command.settings):  # A launcher; the real `go` is its child.
         return None

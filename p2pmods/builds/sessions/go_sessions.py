@@ -54,6 +54,7 @@ from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gocmd.intent import Intent
 from p2pmods.go.gocmd.project import read_sums
+from p2pmods.go.gocmd.release import release_of
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gocmd.upgrades import NO_UPGRADES, Upgrades
 from p2pmods.go.gomod.h1 import GoSum
@@ -429,7 +430,8 @@ class GoSessions:
                 settings["GONOPROXY"] = GoSettings(parent_environ).get("GONOPROXY")
         if command.environment is not self._environ:
             session.has_environment = command.environment is not parent_environ
-            session.web_route = CommandRoute.of(command.environment, self._environ, command.directory)
+            release = release_of(program)
+            session.web_route = CommandRoute.of(command.environment, self._environ, release, command.directory)
             session.private += command_lists(settings)
             if session.has_environment:
                 goproxy, is_launched = settings.get("GOPROXY", ""), run_session is not None
@@ -438,6 +440,8 @@ class GoSessions:
             if run_session is not None or not self._config.vcs_credentials:
                 credentials = {name: self._environ[name] for name in ("NETRC", "GOAUTH") if name in self._environ}
                 environ = command.environment if run_session else {**credentials, **command.environment}
+                if release.restricts(command):  # The node runs `go list` for it, which ignores the restriction.
+                    environ = {**environ, "GOVCS": "*:off"}
                 session.client_env = ClientEnvironment(
                     environ,
                     self._privacy.private_for_client(session.private),

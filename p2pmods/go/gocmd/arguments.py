@@ -21,7 +21,7 @@ GOFLAGS_WORD: Final = re.compile(r"'([^']*)'|\"([^\"]*)\"|([^ \t\r\n]+)")  # as 
 # Flags of `go help build`, `run`, `list`, `vet` and `testflag` whose value may be the next argument.
 _FLAGS_WITH_VALUE: Final = re.compile(
     r"[Cfop]|(asm|gc|gccgo|ld)flags|buildmode|compiler|cover(mode|pkg|profile)|(tool)?exec|installsuffix|mod(file)?"
-    r"|overlay|pgo|pkgdir|reuse|tags|debug-(actiongraph|(runtime-)?trace)|vet|(vet|fix)tool"
+    r"|overlay|pgo|pkgdir|reuse|tags|debug-(actiongraph|(runtime-)?trace|vetconfig|vetprofile)|vet|(vet|fix)tool"
     r"|(test\.)?(bench(time)?|(block|mem)profile(rate)?|count|cpu(profile)?|fuzz((minimize)?time)?|list"
     r"|mutexprofile(fraction)?|outputdir|parallel|run|shuffle|skip|timeout|trace)"
 )

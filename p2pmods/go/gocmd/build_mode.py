@@ -8,18 +8,17 @@ from __future__ import annotations
 
 import os
 import re
-from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.base.errors import UserError
 from p2pmods.go.gocmd.download_settings import DownloadSettings
-from p2pmods.go.gocmd.project import find_go_files, read_bounded
+from p2pmods.go.gocmd.project import find_go_files
+from p2pmods.go.gocmd.release import go_in
 from p2pmods.go.gocmd.run_go import find_go, guess_goroot
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gocmd.toolchain_pin import ToolchainPin, find_pin
-from p2pmods.go.gocmd.toolchain_selection import FIRST_SWITCHING_GO, LocalGo, local_go, newest
+from p2pmods.go.gocmd.toolchain_selection import FIRST_SWITCHING_GO, LocalGo, newest
 from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
 
 if TYPE_CHECKING:
@@ -29,7 +28,6 @@ if TYPE_CHECKING:
     from p2pmods.go.gocmd.project import GoFiles
 
 MAX_VALUE_LENGTH: Final = 64 << 10  # characters
-_MAX_VERSION_FILE_SIZE: Final = 4096  # bytes
 WRAPPER_PROXY: Final = "run"  # stands for the URL that `p2pmods run` gives to its command
 _LOCAL_PROXY: Final = re.compile(r"http://((?:127\.[\d.]+|localhost|\[::1\]):\d+)(/run-)?")
 
@@ -131,7 +129,7 @@ class BuildMode:
     def local_go(self) -> LocalGo | None:
         """Return the `go` command of such a build, which may have been upgraded or removed since. Blocks."""
         if self.goroot:
-            return _go_in(Path(self.goroot))
+            return go_in(Path(self.goroot))
         system, _, machine = self.platform.partition("_")
         return LocalGo(self.go, system, machine) if self.go else None
 
@@ -173,23 +171,12 @@ def _started_go(program: Path | None, environ: Mapping[str, str]) -> tuple[Local
     """Return the `go` command that the user started and its GOROOT, each as far as it is known."""
     running = None
     if program is not None:
-        running = _go_in(program.parent.parent)
+        running = go_in(program.parent.parent)
         if running is not None and f"/{TOOLCHAIN_PATH}@" not in program.as_posix():
             return running, str(program.parent.parent)
     go = find_go(environ)
-    on_path = go and _go_in(guess_goroot(go))
+    on_path = go and go_in(guess_goroot(go))
     if go and on_path and (running is None or newest([on_path.version, running.version]) != on_path.version):
         return on_path, str(guess_goroot(go))
     # If it is running, it has switched to a downloaded toolchain, from a release that left no trace.
     return running and replace(running, version=FIRST_SWITCHING_GO), ""
-
-
-def _go_in(goroot: Path) -> LocalGo | None:
-    """Return the release in `goroot`, or None if it has none, as for a version manager's script."""
-    with suppress(UserError, OSError):
-        version = read_bounded(goroot / "VERSION", _MAX_VERSION_FILE_SIZE).decode(errors="replace").partition("\n")[0]
-        tools = list(goroot.glob("pkg/tool/*_*"))
-        if version.startswith("go1") and len(tools) == 1:
-            system, _, machine = tools[0].name.partition("_")
-            return local_go({"GOVERSION": version.strip(), "GOHOSTOS": system, "GOHOSTARCH": machine})
-    return None

@@ -92,7 +92,7 @@ def record_hashes(record: Record, module: ModuleVersion) -> RecordHashes:
     for line in lines:
         name, value = _split_line(line, module)
         algorithm, _, encoded = value.partition(":")
-        if algorithm != "h1":
+        if algorithm != "h1" or not name:
             continue
         if name in found:
             raise MalformedData("record", f"duplicate {name} hash")
@@ -104,13 +104,11 @@ def record_hashes(record: Record, module: ModuleVersion) -> RecordHashes:
 
 
 def _split_line(line: str, module: ModuleVersion) -> tuple[str, str]:
-    for name, subject in (
-        ("zip", f"{module.path} {module.version} "),
-        ("go.mod", f"{module.path} {module.version}/go.mod "),
-    ):
-        value = line.removeprefix(subject)
-        if line.startswith(subject) and _HASH.fullmatch(value):
-            return name, value
+    """Return the line's file and hash. The file is empty if it is of a kind that the database has added later."""
+    subject = f"{module.path} {module.version}"
+    file, _, value = line.removeprefix(subject).partition(" ")
+    if line.startswith(subject) and re.fullmatch("(/[!-~]+)?", file) and _HASH.fullmatch(value):
+        return {"": "zip", "/go.mod": "go.mod"}.get(file, ""), value
     raise MalformedData("record", f"line {printable(line)!r} is not for {module}")
 
 

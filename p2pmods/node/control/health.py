@@ -271,6 +271,12 @@ def _uninspected(report: StatusReport) -> Iterator[Finding]:
         yield notice("commands", text, command["hint"])
 
 
+def unsupported_go(report: StatusReport) -> Iterator[Finding]:
+    for version in report.get("unsupported_go", []):
+        text = f"the shared build cache does not support Go {version}, so `go` compiles those packages itself"
+        yield notice("commands", text, "upgrade p2pmods")
+
+
 def _upstream(report: StatusReport) -> Iterator[Finding]:
     health = report.get("health")
     failing = health["failing"] if health else []
@@ -536,6 +542,7 @@ CHECKS: Final[tuple[tuple[Callable[[StatusReport], bool], Callable[[StatusReport
     (_always, _checksums),
     (_running, _private_patterns),
     (_running, _uninspected),
+    (_running, unsupported_go),
     (_running, _upstream),
     (_running, _old_answers),
     (_running, _clock),

@@ -199,10 +199,16 @@ class Machine:
     def cache_contains(self, text: bytes) -> bool:
         return any(text in path.read_bytes() for path in self.cache.directory.glob("*/*-d") if path.is_file())
 
-    async def forge(self, package: str = HIGH.path, *, with_valid_id: bool = True) -> None:
+    async def forge(
+        self, package: str = HIGH.path, *, with_valid_id: bool = True, is_object_only: bool = False
+    ) -> None:
         """Make this machine sign another archive for the package's action, bypassing its node's checks."""
         honest = self.compiled(package)
-        content = forged(self.cache.read(honest), with_valid_id=with_valid_id)
+        content = self.cache.read(honest)
+        start = _object_offset(content) if is_object_only else 0
+        content = content[:start] + content[start:].replace(b"honest", b"forged")
+        if with_valid_id:
+            content = _with_valid_id(content)
         output, action = hashlib.sha256(content).hexdigest(), honest.action.hex()
         (self.cache.directory / output[:2] / f"{output}-d").write_bytes(content)
         line = f"v1 {action} {output} {len(content):20} {time.time_ns():20}\n"
@@ -212,10 +218,24 @@ class Machine:
         await self.get_build()
 
 
-def forged(content: bytes, *, with_valid_id: bool = True) -> bytes:
-    content, old = content.replace(b"honest", b"forged"), re.search(rb'build id "(.+)"', content)[1]
-    digest = hashlib.sha256(content.replace(old, bytes(len(old)))).digest()
-    return content.replace(old, old[:21] + base64.urlsafe_b64encode(digest[:15])) if with_valid_id else content
+def _object_offset(archive: bytes) -> int:
+    return 68 + int(archive[56:66])
+
+
+def _with_valid_id(archive: bytes) -> bytes:
+    """Recompute the one or two content hashes in the archive's build ID."""
+    old = re.search(rb'build id "(.+)"', archive)[1]
+    blank, offset = archive.replace(old, bytes(len(old))), _object_offset(archive)
+    sections = [blank] if old.count(b"/") == 1 else [blank[68:offset], blank[offset:]]
+    hashes = [base64.urlsafe_b64encode(hashlib.sha256(section).digest()[:15]) for section in sections]
+    return archive.replace(old, b"/".join([old[:20], *hashes]))
+
+
+def made_up_archive(hashes: int) -> bytes:
+    """Return an archive for the action ID of all zeros, whose build ID has this many content hashes."""
+    member = b'go object linux\nbuild id "%b"\ndata' % b"/".join([b"A" * 20] * (1 + hashes))
+    members = [b"%-16b%-32d%-10d`\n%b" % (name, 0, len(member), member) for name in (b"__.PKGDEF", b"_go_.o")]
+    return _with_valid_id(b"".join([b"!<arch>\n", *members]))
 
 
 @dataclass

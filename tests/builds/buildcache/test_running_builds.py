@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import hashlib
 import shlex
 import shutil
@@ -26,8 +25,9 @@ from p2pmods.builds.sessions.build_processes import caches_in_use
 from p2pmods.builds.sessions.build_start_detector import PollingWatcher, open_watcher, wait_for_file
 from p2pmods.config.state.build_cache_switch import FILE_NAME, enable
 from p2pmods.go.gocmd.arguments import GoCommand
+from p2pmods.go.gocmd.release import GoRelease
 from p2pmods.protocol.buildcache import STDLIB, CompiledPackage
-from tests.builds.buildcache.team import GO, HIGH, SHARED, wait_for_go
+from tests.builds.buildcache.team import GO, HIGH, SHARED, made_up_archive, wait_for_go
 
 
 @pytest.mark.parametrize(
@@ -154,16 +154,14 @@ def download(tmp_path):
     """Return an empty cache, and a valid package with its archive."""
     for name in SUBDIRECTORIES:
         (tmp_path / name).mkdir()
-    action, template = bytes(32), b'!<arch>\n__.PKGDEF\ngo object\x20\nbuild id "%s"\n'
-    halves = action, hashlib.sha256(template % bytes(41)).digest()
-    archive = template % b"/".join(base64.urlsafe_b64encode(half[:15]) for half in halves)
+    action, archive = bytes(32), made_up_archive(1)
     compiled = CompiledPackage(bytes(16), STDLIB, "errors", action, hashlib.sha256(archive).digest(), len(archive))
     return GoCache(tmp_path), compiled, archive
 
 
 def test_nothing_is_written_once_the_build_has_exited(download):
     cache, compiled, archive = download
-    assert not cache.put(compiled, archive, min_free_bytes=0, may_write=lambda: False)
+    assert not cache.put(compiled, archive, GoRelease(), min_free_bytes=0, may_write=lambda: False)
     assert list(cache.directory.glob("*/*")) == []
 
 
@@ -173,5 +171,5 @@ def test_downloaded_files_get_the_mode_that_go_would_give_them(download, directo
     cache, compiled, archive = download
     for directory in cache.directory.iterdir():
         directory.chmod(directory_mode)
-    assert cache.put(compiled, archive, min_free_bytes=0, may_write=lambda: True)
+    assert cache.put(compiled, archive, GoRelease(), min_free_bytes=0, may_write=lambda: True)
     assert [stat.S_IMODE(path.stat().st_mode) for path in cache.directory.glob("*/*")] == [file_mode] * 2

@@ -49,6 +49,10 @@ def test_record_may_have_only_one_hash() -> None:
     assert hashes_of(ZIP) == (H1, None)
 
 
+def test_other_files_of_the_version_are_skipped() -> None:
+    assert hashes_of(ZIP + MOD.replace("go.mod", "zip") + MOD) == (H1, H2)
+
+
 def test_other_algorithms_are_skipped() -> None:
     assert hashes_of(ZIP + ZIP.replace("h1:", "h2:") + MOD) == (H1, H2)
 

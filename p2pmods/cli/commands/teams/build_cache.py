@@ -143,7 +143,10 @@ def _status_report(data: Path) -> BuildCacheStatus:
 def _problems(node: StatusReport, data: Path, *, has_team: bool) -> Iterator[str]:
     """Yield the reasons why an enabled cache shares less than the user expects, each with a hint if there is one."""
     from p2pmods.cli.installer.service.activation import start_hint
+    from p2pmods.node.control.health import unsupported_go
 
+    for finding in unsupported_go(node):
+        yield f"{finding.text}\nhint: {finding.advice}"
     mesh = node["mesh"]
     if not has_team:
         yield (

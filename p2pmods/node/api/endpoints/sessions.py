@@ -17,6 +17,7 @@ from p2pmods.base.problems import NO_SUCH_SESSION
 from p2pmods.builds.projects.known.registry import BuildSettings
 from p2pmods.builds.projects.requirements.needs import reported_needs
 from p2pmods.config.values.private_lists import has_sumdb_mark
+from p2pmods.go.gocmd.release import selected_release
 from p2pmods.node.control.request_body import Body, rejecting_value_errors
 from p2pmods.node.control.route_table import ControlRequest, UnknownResource, route
 from p2pmods.proxy.fetch.prefetch_plan import PrefetchPlan, project_files
@@ -26,7 +27,7 @@ from p2pmods.store.datadir.node_leases import is_leased
 from p2pmods.store.free_space import using_reserved_space
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
 
     from p2pmods.base.reports.sessions import (
         OpenedSession,
@@ -76,6 +77,10 @@ async def _open(node: NodeServices, request: ControlRequest) -> OpenedSession:
                     node.path_review.record_get, body["project"], paths, private, body.goproxy()
                 )
             private = await trio.to_thread.run_sync(node.path_review.with_known_settings, body["project"], private)
+    web_route = None
+    if client_env is not None:
+        project = str(body.get("project") or "")
+        web_route = await trio.to_thread.run_sync(_command_route, client_env.environ, node.environ, project)
     process = body.get("process")
     session = node.sessions.open(
         pins,
@@ -89,9 +94,7 @@ async def _open(node: NodeServices, request: ControlRequest) -> OpenedSession:
         is_running=partial(is_leased, node.commands.store.data, process) if isinstance(process, int) else None,
         reports_failures=body.flag("tells_why"),
     )
-    if client_env is not None:
-        directory = client_env.environ.get("PWD") or session.project
-        session.web_route = CommandRoute.of(client_env.environ, node.environ, Path(directory))
+    session.web_route = web_route
     if not is_offline:
         session.prefetch_plan = PrefetchPlan(pins, session.stats.record_prefetch)
         session.prefetch_plan.expect(needs)
@@ -161,6 +164,13 @@ async def _report(
         with using_reserved_space():
             counts["trouble"] = await trio.to_thread.run_sync(node.commands.disk_error)
     return {**counts, "givers": providers, "elapsed_s": round(now - session.started_at, 3)}
+
+
+def _command_route(environ: Mapping[str, str], node: Mapping[str, str], project: str) -> CommandRoute:
+    """Return the route that `go` would take in the project, or else in the client's directory. Blocks."""
+    directory = environ.get("PWD") or project
+    release = selected_release(environ, Path(project or directory) if directory else None)
+    return CommandRoute.of(environ, node, release, Path(directory))
 
 
 def _parse_client_env(body: Body, private_paths: PathMatcher, pins: GoSum | None) -> ClientEnvironment | None:

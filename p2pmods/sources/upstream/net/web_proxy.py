@@ -43,11 +43,12 @@ class WebProxies:
         return any(_matches_no_proxy(entry, host, port, address) for entry in self.no_proxy)
 
 
-def read_web_proxies(environ: Mapping[str, str]) -> WebProxies:
-    """Read the proxy settings from `environ`. Uppercase names take precedence."""
+def read_web_proxies(environ: Mapping[str, str], *, prefers_lowercase: bool = False) -> WebProxies:
+    """Read the proxy settings from `environ`. `prefers_lowercase` decides if both spellings of a name are set."""
 
     def value(name: str) -> str:
-        return environ.get(name) or environ.get(name.lower()) or ""
+        upper, lower = environ.get(name, ""), environ.get(name.lower(), "")
+        return (lower or upper) if prefers_lowercase else (upper or lower)
 
     no_proxy = tuple(e.strip().lower() for e in value("NO_PROXY").split(",") if e.strip())
     return WebProxies(value("HTTP_PROXY"), value("HTTPS_PROXY"), no_proxy)

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, cast
 
 from p2pmods.base.concurrency.request_context import current_context
 from p2pmods.base.util.bounded_dict import BoundedDict
+from p2pmods.go.gocmd.release import GoRelease, selected_release
 from p2pmods.sources.upstream.net.web_proxy import WebProxies, read_web_proxies
 
 if TYPE_CHECKING:
@@ -74,20 +75,28 @@ class WebRoute:
     proxy_variables: Variables = ()
     roots: Variables = ()
     git_roots: Variables = ()
+    prefers_lowercase: bool = False  # set only if it matters, so that different Go releases can share a route
 
     @classmethod
-    def of(cls, environ: Mapping[str, str], directory: Path | None = None) -> WebRoute:
-        """Return the route of a process that has `environ` and runs in `directory`."""
+    def of(
+        cls, environ: Mapping[str, str], directory: Path | None = None, release: GoRelease | None = None
+    ) -> WebRoute:
+        """Return the route of a process that has `environ` and runs in `directory`.
+
+        `release` is that of its `go` command, and defaults to the one that `environ` selects.
+        """
 
         def locations(names: Iterable[str]) -> Variables:
             return tuple((name, _absolute(name, environ[name], directory)) for name in names if environ.get(name))
 
         proxies = tuple((name, environ[name]) for name in _PROXY_VARIABLES if environ.get(name))
-        return cls(proxies, locations(_ROOT_VARIABLES), locations(_GIT_ROOT_VARIABLES))
+        is_ambiguous = read_web_proxies(environ) != read_web_proxies(environ, prefers_lowercase=True)
+        prefers_lowercase = is_ambiguous and (release or selected_release(environ)).prefers_lowercase_proxies
+        return cls(proxies, locations(_ROOT_VARIABLES), locations(_GIT_ROOT_VARIABLES), prefers_lowercase)
 
     @cached_property
     def proxies(self) -> WebProxies:
-        return read_web_proxies(dict(self.proxy_variables))
+        return read_web_proxies(dict(self.proxy_variables), prefers_lowercase=self.prefers_lowercase)
 
     @property
     def has_password(self) -> bool:
@@ -110,7 +119,8 @@ class WebRoute:
         if self.proxy_for(url) is None:
             return None
         name = f"{url.scheme}_proxy"
-        return name.upper() if name.upper() in dict(self.proxy_variables) else name
+        first, second = (name, name.upper()) if self.prefers_lowercase else (name.upper(), name)
+        return first if first in dict(self.proxy_variables) else second
 
     def connection_key(self, url: Destination) -> ConnectionKey:
         via = self.proxy_for(url)
@@ -135,12 +145,21 @@ class CommandRoute(NamedTuple):
 
     route: WebRoute
     sharing_key: WebRoute | None
+    release: GoRelease
 
     @classmethod
-    def of(cls, environ: Mapping[str, str], node: Mapping[str, str], directory: Path | None = None) -> CommandRoute:
+    def of(
+        cls, environ: Mapping[str, str], node: Mapping[str, str], release: GoRelease, directory: Path | None = None
+    ) -> CommandRoute:
         """Return the route of a command with `environ`, on a node whose own environment is `node`."""
-        route = WebRoute.of(environ, directory)
-        return cls(route, None if route == WebRoute.of(node) else route)
+        route = WebRoute.of(environ, directory, release)
+        return cls(route, None if route == WebRoute.of(node) else route, release)
+
+
+def command_release() -> GoRelease | None:
+    """Return the Go release of the inspected command that the calling task serves, if there is one."""
+    command = cast("CommandRoute | None", current_context().web_route)
+    return None if command is None else command.release
 
 
 def _command_route() -> WebRoute | None:
@@ -185,7 +204,10 @@ class WebRoutes:
             roots, git_roots = command.roots or own.roots, command.git_roots or own.git_roots
             routes.append(replace(command, roots=roots, git_roots=git_roots))
         if own.proxy_variables and not command.proxies.has_rule_for(url.scheme, url.host, url.port):
-            routes += [replace(route, proxy_variables=own.proxy_variables) for route in routes]
+            routes += [
+                replace(route, proxy_variables=own.proxy_variables, prefers_lowercase=own.prefers_lowercase)
+                for route in routes
+            ]
         preferred = self._preferred.get((command, url.host, url.port))
         return sorted(dict.fromkeys(routes), key=lambda route: route != preferred)
 

@@ -43,7 +43,8 @@ class AnonymityRules:
             return False
         try:
             url = parse_request_url(base, "", credentials or {})
-            return not carries_credentials(base, credentials or {}) and self._pool.sends_no_proxy_password(url)
+            has_login = carries_credentials(base, credentials or {}, any_port=True)  # Any release may use the node.
+            return not has_login and self._pool.sends_no_proxy_password(url)
         except UpstreamFailed:  # for example, a URL whose scheme is not HTTP
             return False
 
@@ -70,12 +71,11 @@ class AnonymityRules:
             raise UpstreamRefused(url.name, "internal hosts are not contacted on behalf of public swarm peers")
 
 
-def carries_credentials(base: str, credentials: Mapping[str, Headers]) -> bool:
+def carries_credentials(base: str, credentials: Mapping[str, Headers], *, any_port: bool) -> bool:
     """Return whether requests under the URL `base` carry credentials for that upstream. Raises UpstreamRefused."""
     parts = parse_url(base)
-    has_credentials = bool(parse_request_url(base, "", credentials).credentials) or has_credentials_below(
-        credentials, parts.host + parts.path
-    )
+    url = parse_request_url(base, "", credentials, any_port=any_port)
+    has_credentials = bool(url.credentials) or has_credentials_below(credentials, parts.host + parts.path)
     return has_credentials or bool(parts.query)  # the query may be a signature
 
 

@@ -283,7 +283,7 @@ class ProxyClient:
             watchdog = self.host_checker.watchdog(url, is_peer_controlled=has_proxy)
             await await_or_unresponsive(url, watchdog.watch(check))
         elif credentials := await self._credentials.find(url, request.goauth):
-            request.url = parse_request_url(base, request.path, credentials)
+            request.url = parse_request_url(base, request.path, credentials, any_port=request.goauth.matches_any_port)
         request.deadline = started + self.limits.total_timeout(request.kind)
         request.is_public = request.kind is ResourceKind.ZIP and self.is_anonymous(base)
         request.uses_goauth = not request.is_chosen_by_others and url.scheme == "https" and not parse_url(base).user
@@ -323,8 +323,9 @@ class ProxyClient:
     async def sends_credentials(self, base: str, client_env: ClientEnvironment | None = None) -> bool:
         """Return whether requests to the proxy at `base` carry credentials for it. Raises UpstreamFailed."""
         url = parse_request_url(base, "", {})
-        credentials = await self._credentials.find(url, self._credentials.goauth_for(url, client_env))
-        return carries_credentials(base, credentials)
+        goauth = self._credentials.goauth_for(url, client_env)
+        credentials = await self._credentials.find(url, goauth)
+        return carries_credentials(base, credentials, any_port=goauth.matches_any_port)
 
     async def is_internal(self, base: str) -> bool:
         """Return whether the proxy at `base` is known to be on an internal network."""

@@ -90,7 +90,9 @@ class RequestCredentials:
         request.goauth = client_env.goauth
         request.may_renew_credentials = True
         known = await self.find(request.url, request.goauth)
-        credentials = find_credentials(known, url_prefix_for(request.url.full_url))
+        credentials = find_credentials(
+            known, url_prefix_for(request.url.full_url), any_port=request.goauth.matches_any_port
+        )
         is_untried = credentials != request.url.credentials
         request.url = replace(request.url, credentials=credentials)
         return is_untried or await self._renew_credentials(request)

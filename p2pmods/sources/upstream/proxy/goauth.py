@@ -15,6 +15,7 @@ import contextlib
 import re
 import sys
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -26,6 +27,8 @@ from p2pmods.base.concurrency.subprocesses import LimitExceeded, run_bounded
 from p2pmods.base.errors import describe_error, printable
 from p2pmods.base.system.file_watch import Reloading
 from p2pmods.base.system.programs import look_path
+from p2pmods.go.gocmd.release import GoRelease, selected_release
+from p2pmods.sources.upstream.net.web_routes import command_release
 from p2pmods.store.datadir.fs import stream_regular
 
 if TYPE_CHECKING:
@@ -103,13 +106,17 @@ def has_credentials_below(credentials: Mapping[str, Headers], url_prefix: str) -
     return any(key.startswith(f"{url_prefix.rstrip('/')}/") for key in credentials)
 
 
-def find_credentials(credentials: Mapping[str, Headers], url_prefix: str) -> Headers:
-    """Return the headers for the longest match of `url_prefix`, comparing whole path elements, or () if none."""
+def find_credentials(credentials: Mapping[str, Headers], url_prefix: str, *, any_port: bool = False) -> Headers:
+    """Return the headers for the longest match of `url_prefix`, comparing whole path elements, or () if none.
+
+    With `any_port`, the last resort is an entry that has only the host's name.
+    """
     prefix = url_prefix.rstrip("/")
     while prefix not in credentials:
-        prefix, slash, _ = prefix.rpartition("/")
+        prefix, slash, last = prefix.rpartition("/")
         if not slash:
-            return ()
+            host, _, port = last.rpartition(":")
+            return credentials.get(host.strip("[]"), ()) if any_port and port.isdigit() else ()
     return credentials[prefix]
 
 
@@ -272,6 +279,15 @@ class GoAuth:
         self._lock = trio.Lock()
         self._limiter = trio.CapacityLimiter(MAX_CONCURRENT_COMMANDS)
 
+    @property
+    def matches_any_port(self) -> bool:
+        """The `any_port` rule of the calling task's command, or else of the `go` command in this environment."""
+        return (command_release() or self._release).logs_in_on_any_port
+
+    @cached_property
+    def _release(self) -> GoRelease:
+        return selected_release(self._environ)
+
     def cached(self) -> Mapping[str, Headers] | None:
         """Return the credentials, or None if a command has to be run first or GOAUTH is invalid."""
         self._reload_settings()
@@ -304,13 +320,13 @@ class GoAuth:
             return None
         # When a login expires, many requests get a 401 at once. The lock makes the command prompt the user only once.
         async with self._lock if response.status == 401 else self._limiter:
-            found = find_credentials(self._credentials, url_prefix_for(url))
+            found = find_credentials(self._credentials, url_prefix_for(url), any_port=self.matches_any_port)
             if found != sent:
                 return found
             if self._has_run and trio.current_time() - self._last_run_at > REFRESH_INTERVAL:
                 await self._run_commands()
             await self._run_commands(url, format_response(response))
-            found = find_credentials(self._credentials, url_prefix_for(url))
+            found = find_credentials(self._credentials, url_prefix_for(url), any_port=self.matches_any_port)
         return None if found == sent else found
 
     async def confirm(self, url: str, status: int) -> None:

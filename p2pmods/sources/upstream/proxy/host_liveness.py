@@ -19,7 +19,14 @@ from p2pmods.sources.upstream.net.circuit_breaker import ROUTE_PREFIX, HostReach
 from p2pmods.sources.upstream.net.connect_watchdog import ConnectTimeout, ConnectWatchdog
 from p2pmods.sources.upstream.net.internal_addresses import is_internal_address, is_internal_name
 from p2pmods.sources.upstream.net.streams import ConnectFailed, ConnectionLost, root_cause_message
-from p2pmods.sources.upstream.net.web_routes import MAX_ROUTES, ConnectionKey, Destination, Site, WebRoute
+from p2pmods.sources.upstream.net.web_routes import (
+    MAX_ROUTES,
+    ConnectionKey,
+    Destination,
+    Site,
+    WebRoute,
+    command_release,
+)
 from p2pmods.sources.upstream.proxy.pool import proxy_authorization
 from p2pmods.sources.upstream.proxy.url import parse_request_url
 
@@ -151,7 +158,7 @@ class HostChecker:
 
         The connection goes through the web proxy in `environ`, if there is one.
         """
-        route = replace(WebRoute.of(environ), roots=self.web_routes.own.roots)
+        route = replace(WebRoute.of(environ, release=command_release()), roots=self.web_routes.own.roots)
         with suppress(ConnectFailed, UpstreamFailed), fail_fast(math.inf), trio.move_on_after(HEALTH_TIMEOUT):
             url = parse_request_url(f"https://{host}", "", {})
             connection = await self._pool.connect(url, self._watchdog(HostReachability(), url.authority), [route])

@@ -56,11 +56,13 @@ class RequestUrl:
         return host if self.explicit_port is None else f"{host}:{self.port}"
 
 
-def parse_request_url(base: str, path: str, known_credentials: Mapping[str, Headers]) -> RequestUrl:
+def parse_request_url(
+    base: str, path: str, known_credentials: Mapping[str, Headers], *, any_port: bool = False
+) -> RequestUrl:
     """Return the URL for `path` (with Go's case escapes, not yet percent-encoded) under the upstream URL `base`.
 
-    `known_credentials` is keyed by URL prefix. Raises UpstreamRefused for a URL that the `go` command would not use:
-    one with another scheme, or with credentials but no TLS.
+    `known_credentials` and `any_port` are passed to `find_credentials`. Raises UpstreamRefused for a URL that the
+    `go` command would not use: one with another scheme, or with credentials but no TLS.
     """
     try:
         parts = parse_url(base)
@@ -77,7 +79,7 @@ def parse_request_url(base: str, path: str, known_credentials: Mapping[str, Head
         login, _, password = parts.user.partition(":")
         credentials = authorization(basic_auth(unquote(login), unquote(password)))
     elif parts.scheme == "https" and known_credentials:
-        credentials = find_credentials(known_credentials, parts.host + target)
+        credentials = find_credentials(known_credentials, parts.host + target, any_port=any_port)
     if parts.query:  # `go` appends the query of the proxy's URL to every request
         target += f"?{quote(parts.query, safe=_SAFE_CHARS)}"
     name = parts.redacted.rstrip("/")

@@ -90,6 +90,7 @@ async def run_with_tag(path: str, tag: str, run: _Start) -> Completed:
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     with listener.socket:
         proxy = f"http://127.0.0.1:{listener.socket.getsockname()[1]}"
-        environ = {"HTTP_PROXY": proxy, "HTTPS_PROXY": proxy, "NO_PROXY": ",", "REQUEST_METHOD": ""}
-        environ |= {"GOINSECURE": path, "GOAUTH": "off"}
+        environ = {"HTTP_PROXY": proxy, "HTTPS_PROXY": proxy, "NO_PROXY": ","}
+        environ |= {name.lower(): value for name, value in environ.items()}  # Releases differ in which they prefer.
+        environ |= {"GOINSECURE": path, "GOAUTH": "off", "REQUEST_METHOD": ""}
         return await race([Attempt(lambda: run(environ), 0), Attempt(serve)])

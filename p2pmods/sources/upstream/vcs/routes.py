@@ -29,6 +29,7 @@ import trio
 from p2pmods.base.concurrency.race import Attempt, race
 from p2pmods.base.concurrency.subprocesses import wait_for_output
 from p2pmods.base.system.programs import EXITING_PROCESS_ERRORS, run_captured
+from p2pmods.go.gocmd.release import release_of
 from p2pmods.sources.upstream.errors import Unresponsive
 from p2pmods.sources.upstream.net.web_proxy import read_web_proxies
 from p2pmods.sources.upstream.proxy.pool import ConnectionPool
@@ -227,7 +228,8 @@ class RouteFinder:
         """Return the route of the `?go-get=1` request if `go` may be making it. Windows resolves without a socket."""
         if self._has_seen_children or not (sys.platform == "win32" or go.net_connections("all")):
             return None
-        route = _web_route(self._host, _PORTS["https"], self._environ)
+        prefers_lowercase = release_of(Path(go.exe())).prefers_lowercase_proxies
+        route = _web_route(self._host, _PORTS["https"], self._environ, prefers_lowercase=prefers_lowercase)
         return replace(route, fallback_ports=(_PORTS["http"],)) if self._is_insecure and not route.via else route
 
     def _ssh_routes(self, ssh: psutil.Process, children: list[psutil.Process]) -> Iterator[Route]:
@@ -260,7 +262,7 @@ class RouteFinder:
         names = [f"{url.scheme}_proxy", f"{url.scheme.upper()}_PROXY", "all_proxy", "ALL_PROXY"]
         proxy = (configured or next(filter(None, map(self._environ.get, names)), "")).rstrip("\0")
         environ = {**self._environ, "HTTPS_PROXY": proxy, "https_proxy": proxy}
-        return _web_route(url.hostname, url.port or _PORTS[url.scheme], environ)
+        return _web_route(url.hostname, url.port or _PORTS[url.scheme], environ, prefers_lowercase=True)
 
     def _output(self, process: psutil.Process, *command: str) -> str:
         """Return what a command prints about the configuration, in the working directory of `process`."""
@@ -303,8 +305,9 @@ def _unanswered(process: psutil.Process, route: TcpRoute | None) -> list[TcpRout
     return dialed if has_moved_on and not route.via else [route]
 
 
-def _web_route(host: str, port: int, environ: Mapping[str, str]) -> TcpRoute:
-    return TcpRoute(host, port, read_web_proxies(environ).proxy_for("https", host, port) or "")
+def _web_route(host: str, port: int, environ: Mapping[str, str], *, prefers_lowercase: bool) -> TcpRoute:
+    proxies = read_web_proxies(environ, prefers_lowercase=prefers_lowercase)
+    return TcpRoute(host, port, proxies.proxy_for("https", host, port) or "")
 
 
 def _program(process: psutil.Process) -> str:

@@ -18,6 +18,7 @@ from p2pmods.base.concurrency.waiting_clients import client_waits
 from p2pmods.base.errors import NotFound, Refused, Unavailable
 from p2pmods.cli.doctor.web_proxy import check_web_proxy
 from p2pmods.config.settings.load import load_config
+from p2pmods.go.gocmd.release import GoRelease
 from p2pmods.node.control.health import Severity
 from p2pmods.sources.upstream.errors import Unresponsive
 from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
@@ -80,8 +81,9 @@ class Network:
         await self.client.fetch(self.url, "x/@v/list", ResourceKind.LIST, sink, has_fallback=True, **options)
         return sink.getvalue().decode()
 
-    def shell(self, **environ):
-        return client_waits(started_at=trio.current_time(), web_route=CommandRoute.of(environ, self.saved))
+    def shell(self, version="1.27.3", **environ):
+        route = CommandRoute.of(environ, self.saved, GoRelease(version))
+        return client_waits(started_at=trio.current_time(), web_route=route)
 
     async def command(self, **environ):
         with self.shell(**environ), fail_fast():
@@ -113,6 +115,19 @@ async def test_each_shell_keeps_its_route_and_background_work_takes_the_last_one
         assert await net.command(**environ) == expected
         assert await net.get() == expected
     assert [host.requests for host in net.client.statistics()] == [17]
+
+
+async def test_release_of_each_command_decides_between_two_spellings(net):
+    net.start_node()
+    for version, proxy, exempt in 2 * [("1.28rc1", "vpn", "direct"), ("1.27.3", "office", "vpn")]:
+        assert await net.command(version=version, HTTP_PROXY=net.office.url, http_proxy=net.vpn.url) == proxy
+        assert await net.command(version=version, HTTP_PROXY=net.vpn.url, NO_PROXY="a", no_proxy=".example") == exempt
+
+
+def test_releases_share_a_route_if_the_spellings_agree():
+    environ = {"HTTP_PROXY": DEAD, "http_proxy": DEAD}
+    for version in ("1.27.3", "1.28.0"):
+        assert CommandRoute.of(environ, environ, GoRelease(version)).sharing_key is None
 
 
 async def test_outage_on_one_route_affects_no_other(net):

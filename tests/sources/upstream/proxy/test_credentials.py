@@ -9,12 +9,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
+import trio
 import trustme
 
+from p2pmods.base.concurrency.waiting_clients import client_waits
 from p2pmods.base.errors import NotFound, Refused, Unavailable
+from p2pmods.go.gocmd.release import GoRelease
 from p2pmods.sources.upstream.errors import Unreachable
 from p2pmods.sources.upstream.limits import ResourceKind
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
+from p2pmods.sources.upstream.net.web_routes import CommandRoute
 from p2pmods.sources.upstream.proxy import goauth
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.proxy.goauth import (
@@ -82,6 +86,36 @@ async def get(client: ProxyClient, url: str, want: ResourceKind = ResourceKind.M
         return await client.get(url, MOD.url_path, want)
     finally:
         client.close()
+
+
+@pytest.mark.parametrize("own", ["1.27.3", "1.28.0"])
+async def test_host_without_a_port_gets_the_login_only_from_go_1_28(
+    secure: FakeUpstream, environ: dict[str, str], own: str
+) -> None:
+    client = client_with(environ | {"GOTOOLCHAIN": f"go{own}"}, {"127.0.0.1": AUTH})
+    for version in ("1.28.0", "1.27.3", "", None):  # None stands for the node's own work.
+        route = None if version is None else CommandRoute.of(environ, environ, GoRelease(version))
+        with client_waits(started_at=trio.current_time(), web_route=route):
+            await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
+    sent = [request.headers.get("authorization") for request in secure.log]
+    assert sent == [AUTH, None, None, AUTH if own == "1.28.0" else None]
+    assert not client.is_anonymous(secure.url)
+    client.close()
+
+
+def test_only_a_bare_host_name_matches_other_ports() -> None:
+    exact = authorization("exact")
+    netrc = {"a": HEADERS, "a:1": exact, "b:1": HEADERS, "c/x": HEADERS, "::1": HEADERS}
+    expected = {
+        "a:1/x": exact,
+        "a:2/x": HEADERS,
+        "b:2/x": (),
+        "b/x": (),
+        "c:1/x": (),
+        "x.a:1": (),
+        "[::1]:2": HEADERS,
+    }
+    assert {url: find_credentials(netrc, url, any_port=True) for url in expected} == expected
 
 
 async def test_tls_trusts_ssl_cert_file(secure: FakeUpstream, environ: dict[str, str]) -> None:

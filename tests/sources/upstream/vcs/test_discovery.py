@@ -10,6 +10,7 @@ import trio
 
 from p2pmods.base.concurrency.subprocesses import Completed
 from p2pmods.go.gomod.module import FileKind, ModuleVersion
+from p2pmods.sources.upstream.net.web_proxy import read_web_proxies
 from p2pmods.sources.upstream.vcs.discovery import find_tag, run_with_tag
 from tests.sources.upstream.vcs.clients import command, fetch, make_vcs, with_git
 from tests.sources.upstream.vcs.metered_host import LIB, MeteredHost, go
@@ -76,3 +77,17 @@ async def test_any_other_request_is_refused(sent: bytes) -> None:
             return Completed(0, await stream.receive_some(), b"")
 
     assert (await run_with_tag(ROOT, TAG, request)).stdout.startswith(b"HTTP/1.0 403")
+
+
+@pytest.mark.parametrize("prefers_lowercase", [False, True])
+async def test_no_proxy_variable_of_the_user_diverts_the_insecure_request(prefers_lowercase: bool) -> None:
+    user = {"http_proxy": "127.0.0.1:9", "https_proxy": "127.0.0.1:9", "no_proxy": "*"}
+
+    async def check(environ: dict[str, str]) -> Completed:
+        proxies = read_web_proxies(user | environ, prefers_lowercase=prefers_lowercase)
+        assert {proxies.proxy_for(scheme, "a.invalid", None) for scheme in ("http", "https")} == {
+            environ["HTTP_PROXY"]
+        }
+        return Completed(0, b"checked", b"")
+
+    assert (await run_with_tag(ROOT, TAG, check)).stdout == b"checked"
