@@ -12,14 +12,13 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-import attrs
 import msgpack
 
 from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.identity.key import NODE_ID_SIZE
 from p2pmods.protocol.identity.records import Endpoint, open_record
 from p2pmods.protocol.roles.messages import DialBack
-from p2pmods.protocol.wire.codec import decode, encode
+from p2pmods.protocol.wire.codec import decode, encode, field_types
 from tests.fuzz_requests import PATHS, TEXTS, VERSIONS
 from tests.protocol.documented_messages import EXAMPLES, messages
 from tests.world import WIDGET
@@ -70,7 +69,7 @@ class MessageFuzzer:
 
     def _encode_mutated(self, name: str, mutation_rate: float) -> bytes:
         number, *values = self._examples[name]
-        fields = [field.name for field in attrs.fields(MESSAGES[name])]
+        fields = list(field_types(MESSAGES[name]))
         return bytes(msgpack.packb([number, *map(partial(self._field, mutation_rate), fields, values)]))
 
     def _field(self, mutation_rate: float, name: str, value: Any) -> Any:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
+from dataclasses import is_dataclass
 from typing import Any, get_args, get_origin
 
-import attrs
 import pytest
 
 from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.identity.records import NodeRecord
-from p2pmods.protocol.wire.codec import MAX_ELEMENTS, MAX_MESSAGE, decode, encode, registered
+from p2pmods.protocol.wire.codec import MAX_ELEMENTS, MAX_MESSAGE, decode, encode, field_types, registered, validators
 from p2pmods.protocol.wire.frames import PREFACE, FrameDecoder, FrameKind, encode_frame
 from tests.protocol.documented_messages import EXAMPLES, PAGES, Example, messages
 
@@ -56,15 +56,13 @@ def test_every_kind_of_frame_has_an_example(kind: FrameKind) -> None:
 
 def nested_parts(cls: type) -> set[type]:
     """Return `cls` and all the structures that are nested in its fields."""
-    kinds = [kind for field in attrs.fields(attrs.resolve_types(cls)) for kind in field_types(field)]
-    return {cls}.union(*(nested_parts(kind) for kind in kinds if attrs.has(kind)))
+    kinds = [kind for field in field_types(cls).values() for kind in types_in(field)]
+    return {cls}.union(*(nested_parts(kind) for kind in kinds if is_dataclass(kind)))
 
 
-def field_types(kind: Any) -> list[type]:
+def types_in(kind: Any) -> list[type]:
     """Return the types in an annotation, such as `X` and `tuple` for `tuple[X, ...] | None`."""
-    if isinstance(kind, attrs.Attribute):
-        return field_types(kind.type)
-    inner = [found for argument in get_args(kind) for found in field_types(argument)]
+    inner = [found for argument in get_args(kind) for found in types_in(argument)]
     return [*inner, tuple] if get_origin(kind) is tuple else inner or [kind]
 
 
@@ -76,20 +74,19 @@ OUT_OF_BOUNDS = {
 }
 
 
-def has_bound(field: attrs.Attribute) -> bool:
-    for value in (value for kind in field_types(field) for value in OUT_OF_BOUNDS.get(kind, [])):
+def has_bound(cls: type, name: str) -> bool:
+    validator = dict(validators(cls)).get(name)
+    for value in (value for kind in types_in(field_types(cls)[name]) for value in OUT_OF_BOUNDS.get(kind, [])):
         with suppress(ValueError, MalformedData):
-            if field.validator is not None:
-                field.validator(None, field, value)
+            if validator is not None:
+                validator(name, value)
             return False
     return True
 
 
 def test_every_message_field_has_a_bound() -> None:
     classes = nested_parts(NodeRecord).union(*map(nested_parts, messages().values()))
-    unbounded = {
-        f"{cls.__name__}.{field.name}" for cls in classes for field in attrs.fields(cls) if not has_bound(field)
-    }
+    unbounded = {f"{cls.__name__}.{name}" for cls in classes for name in field_types(cls) if not has_bound(cls, name)}
     # An entry's payload can be larger than a message, because a document is sent as a body.
     assert unbounded - {"Entry.payload"} == set()
 

@@ -5,14 +5,12 @@ from __future__ import annotations
 import re
 from typing import Final
 
-import attrs
-
 from p2pmods.config.values.machine_labels import is_machine_name
 from p2pmods.go.gomod.zipdirectory import MAX_ZIP
 from p2pmods.protocol.identity.key import NODE_ID_SIZE
 from p2pmods.protocol.identity.records import MAX_ENDPOINTS, MAX_RECORD, Endpoint
 from p2pmods.protocol.transfer.messages import MAX_PATH, MAX_VERSION, SHA256_SIZE, TOKEN_SIZE, GetByHash
-from p2pmods.protocol.wire.codec import at_most, between, message, size
+from p2pmods.protocol.wire.codec import at_most, between, checked, message, size
 
 MAX_ROUTE_PATTERNS: Final = 4000  # characters
 _VERSION: Final = re.compile(r"[0-9A-Za-z.+-]{1,32}")
@@ -26,14 +24,14 @@ class FetchFor:
     downloading. The response is the same as for GetFile.
     """
 
-    node: str = attrs.field(validator=size(NODE_ID_SIZE))
-    path: str = attrs.field(validator=at_most(MAX_PATH))
-    version: str = attrs.field(validator=at_most(MAX_VERSION))
-    offset: int = attrs.field(validator=between(0, MAX_ZIP))
-    sha256: bytes | None = attrs.field(validator=size(SHA256_SIZE))
-    token: bytes | None = attrs.field(validator=size(TOKEN_SIZE))
+    node: str = checked(size(NODE_ID_SIZE))
+    path: str = checked(at_most(MAX_PATH))
+    version: str = checked(at_most(MAX_VERSION))
+    offset: int = checked(between(0, MAX_ZIP))
+    sha256: bytes | None = checked(size(SHA256_SIZE))
+    token: bytes | None = checked(size(TOKEN_SIZE))
 
-    def __attrs_post_init__(self) -> None:
+    def __post_init__(self) -> None:
         if (self.sha256 is None) is (self.token is None):
             raise ValueError("exactly one of sha256 and token must be set")
 
@@ -56,31 +54,31 @@ class Introduce:
     The response is Introduced.
     """
 
-    node: str = attrs.field(validator=size(NODE_ID_SIZE))
-    record: bytes = attrs.field(validator=at_most(MAX_RECORD))
+    node: str = checked(size(NODE_ID_SIZE))
+    record: bytes = checked(at_most(MAX_RECORD))
 
 
 @message(15)
 class DialFor:
     """A director's request to dial the node that signed `record`, at `endpoints`. The response is Introduced."""
 
-    record: bytes = attrs.field(validator=at_most(MAX_RECORD))
-    endpoints: tuple[Endpoint, ...] = attrs.field(validator=at_most(MAX_ENDPOINTS))
+    record: bytes = checked(at_most(MAX_RECORD))
+    endpoints: tuple[Endpoint, ...] = checked(at_most(MAX_ENDPOINTS))
 
 
 @message(16)
 class Introduced:
     """The response to Introduce or DialFor. `outcome` is LINKED, NOT_CONNECTED or UNREACHABLE."""
 
-    outcome: int = attrs.field(validator=between(LINKED, UNREACHABLE))
+    outcome: int = checked(between(LINKED, UNREACHABLE))
 
 
-def _check_version(_: object, __: object, version: str) -> None:
+def _check_version(_field: str, version: str) -> None:
     if not _VERSION.fullmatch(version):
         raise ValueError("invalid version")
 
 
-def _check_name(_: object, __: object, name: str | None) -> None:
+def _check_name(_field: str, name: str | None) -> None:
     if name and not is_machine_name(name):
         raise ValueError("invalid machine name")
 
@@ -92,8 +90,8 @@ class Identify:
     `name` is "" if the machine has no name, and None if the receiver may not see it.
     """
 
-    version: str = attrs.field(validator=_check_version)
-    name: str | None = attrs.field(validator=_check_name)
+    version: str = checked(_check_version)
+    name: str | None = checked(_check_name)
 
 
 @message(39)
@@ -105,7 +103,7 @@ class LinkStatus:
     """
 
     is_over_vpn: bool
-    flags: int = attrs.field(validator=between(0, 0xFFFF))
+    flags: int = checked(between(0, 0xFFFF))
 
 
 @message(122)
@@ -122,7 +120,7 @@ class RouteStatus:
     """
 
     uses_node: bool
-    via_git: str = attrs.field(validator=at_most(MAX_ROUTE_PATTERNS))
+    via_git: str = checked(at_most(MAX_ROUTE_PATTERNS))
     bypasses_rules: bool
 
 
@@ -130,5 +128,5 @@ class RouteStatus:
 class WithdrawalReport:
     """A notice that the sender's upstream refuses this version. The receiver checks with its own upstream."""
 
-    path: str = attrs.field(validator=at_most(MAX_PATH))
-    version: str = attrs.field(validator=at_most(MAX_VERSION))
+    path: str = checked(at_most(MAX_PATH))
+    version: str = checked(at_most(MAX_VERSION))

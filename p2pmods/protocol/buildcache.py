@@ -9,8 +9,6 @@ import hashlib
 import struct
 from typing import TYPE_CHECKING, Final
 
-import attrs
-
 from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.identity.key import (
     NODE_ID_SIZE,
@@ -20,7 +18,7 @@ from p2pmods.protocol.identity.key import (
     public_key_from_id,
     sign,
 )
-from p2pmods.protocol.wire.codec import at_most, between, decode_as, encode, encode_part, message, part, size
+from p2pmods.protocol.wire.codec import at_most, between, checked, decode_as, encode, encode_part, message, part, size
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -57,12 +55,12 @@ class CompiledPackage:
     `variant` is the tag of the Go version, the platform and the build flags.
     """
 
-    variant: bytes = attrs.field(validator=size(TAG_SIZE))
-    module: str = attrs.field(validator=at_most(MAX_NAME))
-    package: str = attrs.field(validator=at_most(MAX_NAME))
-    action: bytes = attrs.field(validator=size(HASH_SIZE))
-    output: bytes = attrs.field(validator=size(HASH_SIZE))
-    size: int = attrs.field(validator=between(1, 1 << 40))
+    variant: bytes = checked(size(TAG_SIZE))
+    module: str = checked(at_most(MAX_NAME))
+    package: str = checked(at_most(MAX_NAME))
+    action: bytes = checked(size(HASH_SIZE))
+    output: bytes = checked(size(HASH_SIZE))
+    size: int = checked(between(1, 1 << 40))
 
 
 @message(100)
@@ -72,8 +70,8 @@ class ListCompiled:
     `modules` is a concatenation of tags.
     """
 
-    variant: bytes = attrs.field(validator=size(TAG_SIZE))
-    modules: bytes = attrs.field(validator=at_most(MAX_MODULES * TAG_SIZE))
+    variant: bytes = checked(size(TAG_SIZE))
+    modules: bytes = checked(at_most(MAX_MODULES * TAG_SIZE))
 
     @property
     def tags(self) -> frozenset[bytes]:
@@ -94,8 +92,8 @@ class Attestation:
     """A signed statement that `node` compiled a package itself. It is sent in the body of a response."""
 
     compiled: CompiledPackage
-    node: str = attrs.field(validator=size(NODE_ID_SIZE))
-    signature: bytes = attrs.field(validator=size(SIGNATURE_SIZE))
+    node: str = checked(size(NODE_ID_SIZE))
+    signature: bytes = checked(size(SIGNATURE_SIZE))
 
     def has_valid_signature(self) -> bool:
         try:
@@ -109,8 +107,8 @@ class Attestation:
 class GetCompiled:
     """Request: send the package with this action ID and output ID. The response is CompiledFollows."""
 
-    action: bytes = attrs.field(validator=size(HASH_SIZE))
-    output: bytes = attrs.field(validator=size(HASH_SIZE))
+    action: bytes = checked(size(HASH_SIZE))
+    output: bytes = checked(size(HASH_SIZE))
 
 
 @message(104)

@@ -8,7 +8,6 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
-import attrs
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -17,7 +16,7 @@ from p2pmods.mesh.links.pool import UNRESTRICTED, Links
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.identity.swarm import Swarm
-from p2pmods.protocol.wire.codec import at_most, message
+from p2pmods.protocol.wire.codec import at_most, checked, message
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -36,7 +35,7 @@ TIMEOUT = 30.0  # seconds; longer than anything here should take
 class Echo:
     """A request whose response is the same message."""
 
-    text: str = attrs.field(validator=at_most(60_000))
+    text: str = checked(at_most(60_000))
 
 
 @message(241)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-import attrs
 import structlog
 
 from p2pmods.base.errors import MalformedData, StoreError
@@ -14,7 +13,7 @@ from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.protocol.identity.records import MAX_ENDPOINTS, Endpoint
 from p2pmods.protocol.membership.messages import MAX_ROSTER, check_node_id
-from p2pmods.protocol.wire.codec import at_most, decode_part, encode_part, part
+from p2pmods.protocol.wire.codec import at_most, checked, decode_part, encode_part, part
 from p2pmods.store.datadir import fs
 from p2pmods.store.datadir.layout import Layout
 
@@ -34,8 +33,8 @@ log = structlog.get_logger()
 class KnownPeer:
     """A node of the swarm and the addresses at which it was met, newest first."""
 
-    node_id: str = attrs.field(validator=check_node_id)
-    endpoints: tuple[Endpoint, ...] = attrs.field(validator=at_most(MAX_ENDPOINTS))
+    node_id: str = checked(check_node_id)
+    endpoints: tuple[Endpoint, ...] = checked(at_most(MAX_ENDPOINTS))
 
 
 class KnownAddress(NamedTuple):
@@ -87,7 +86,7 @@ class MemberAddresses:
 class _KnownPeersFile:
     """The contents of the file."""
 
-    members: tuple[KnownPeer, ...] = attrs.field(validator=at_most(MAX_MEMBERS))
+    members: tuple[KnownPeer, ...] = checked(at_most(MAX_MEMBERS))
 
 
 class KnownPeers:

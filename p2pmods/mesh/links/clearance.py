@@ -12,11 +12,11 @@ from contextvars import ContextVar
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args
 
-import attrs
 import trio
 
 from p2pmods.base.errors import PeerRefused
 from p2pmods.protocol.buildcache import STDLIB
+from p2pmods.protocol.wire.codec import field_types
 from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
 
 if TYPE_CHECKING:
@@ -123,11 +123,10 @@ def names_no_module(message: object) -> bool:
 @cache
 def path_fields(kind: Any) -> tuple[str, ...]:
     """Return the fields of a message or part that can contain a module path."""
-    if not attrs.has(kind):
+    if not (fields := field_types(kind)):
         return ()
     other_text = _OTHER_TEXT.union(_OTHER_TEXT_BY_CLASS.get(kind.__name__, ()))
-    fields = attrs.fields(attrs.resolve_types(kind))
-    return tuple(field.name for field in fields if field.name not in other_text and _can_hold_path(field.type))
+    return tuple(name for name, inner in fields.items() if name not in other_text and _can_hold_path(inner))
 
 
 def _can_hold_path(kind: Any) -> bool:

@@ -8,12 +8,10 @@ from __future__ import annotations
 
 from typing import Final
 
-import attrs
-
 from p2pmods.protocol.identity.key import SIGNATURE_SIZE, public_key_from_id
 from p2pmods.protocol.identity.records import MAX_RECORD, SESSION_SIZE
 from p2pmods.protocol.identity.swarm import OBJECT_KEY_SIZE
-from p2pmods.protocol.wire.codec import MAX_INT, at_most, between, each, message, part, size
+from p2pmods.protocol.wire.codec import MAX_INT, at_most, between, checked, each, message, optional, part, size
 
 # Values of `Capabilities.upstream`. Higher is better.
 NO_UPSTREAM: Final = 0
@@ -40,9 +38,9 @@ class Capabilities:
     done so since the node started.
     """
 
-    upstream: int = attrs.field(validator=between(NO_UPSTREAM, PROXY))
-    flags: int = attrs.field(validator=between(0, 0xFF))
-    last_success_age: int | None = attrs.field(validator=between(0, _NEVER))
+    upstream: int = checked(between(NO_UPSTREAM, PROXY))
+    flags: int = checked(between(0, 0xFF))
+    last_success_age: int | None = checked(between(0, _NEVER))
 
     @property
     def is_capable(self) -> bool:
@@ -90,8 +88,8 @@ LEFT: Final = 2  # the node is leaving the swarm
 STOPPED: Final = 3  # another fetcher continues, or the download ended through no fault of this node
 
 
-def check_node(_: object, __: object, node: str) -> None:
-    """Validate that a field is a node ID (an attrs validator)."""
+def check_node(_field: str, node: str) -> None:
+    """Validate that a field is a node ID."""
     public_key_from_id(node)
 
 
@@ -99,19 +97,19 @@ def check_node(_: object, __: object, node: str) -> None:
 class Holding:
     """A verified file that a node has: its directory key, its SHA-256 and its size in bytes."""
 
-    key: bytes = attrs.field(validator=size(OBJECT_KEY_SIZE))
-    sha256: bytes = attrs.field(validator=size(SHA256_SIZE))
-    size: int = attrs.field(validator=between(0, MAX_ZIP_SIZE))
+    key: bytes = checked(size(OBJECT_KEY_SIZE))
+    sha256: bytes = checked(size(SHA256_SIZE))
+    size: int = checked(between(0, MAX_ZIP_SIZE))
 
 
 @part
 class Provider:
     """A provider of a file: `node` advertised it `age` seconds ago."""
 
-    node: str = attrs.field(validator=check_node)
-    sha256: bytes = attrs.field(validator=size(SHA256_SIZE))
-    size: int = attrs.field(validator=between(0, MAX_ZIP_SIZE))
-    age: int = attrs.field(validator=between(0, MAX_AGE))
+    node: str = checked(check_node)
+    sha256: bytes = checked(size(SHA256_SIZE))
+    size: int = checked(between(0, MAX_ZIP_SIZE))
+    age: int = checked(between(0, MAX_AGE))
 
 
 @part
@@ -121,19 +119,19 @@ class ActiveDownload:
     The fetcher and the lease token identify the zip until its hash is known.
     """
 
-    fetcher: str = attrs.field(validator=check_node)
-    token: bytes = attrs.field(validator=size(TOKEN_SIZE))
-    received: int = attrs.field(validator=between(0, MAX_ZIP_SIZE))
+    fetcher: str = checked(check_node)
+    token: bytes = checked(size(TOKEN_SIZE))
+    received: int = checked(between(0, MAX_ZIP_SIZE))
 
 
 @part
 class SignedLease:
     """A lease that `home` granted to `fetcher`, identified by `token`. See `sign_lease`."""
 
-    fetcher: str = attrs.field(validator=check_node)
-    token: bytes = attrs.field(validator=size(TOKEN_SIZE))
-    home: str = attrs.field(validator=check_node)
-    signature: bytes = attrs.field(validator=size(SIGNATURE_SIZE))
+    fetcher: str = checked(check_node)
+    token: bytes = checked(size(TOKEN_SIZE))
+    home: str = checked(check_node)
+    signature: bytes = checked(size(SIGNATURE_SIZE))
 
 
 @message(40)
@@ -149,21 +147,21 @@ class Claim:
     - `claimant` is the original sender, if a home is forwarding the claim to a better one.
     """
 
-    module: str = attrs.field(validator=at_most(MAX_NAME))
+    module: str = checked(at_most(MAX_NAME))
     capabilities: Capabilities
-    record: bytes = attrs.field(validator=at_most(MAX_RECORD))
-    avoid: tuple[str, ...] = attrs.field(default=(), validator=each(MAX_AVOIDED, check_node))
-    stalled: bytes | None = attrs.field(default=None, validator=size(TOKEN_SIZE))
+    record: bytes = checked(at_most(MAX_RECORD))
+    avoid: tuple[str, ...] = checked(each(MAX_AVOIDED, check_node), default=())
+    stalled: bytes | None = checked(size(TOKEN_SIZE), default=None)
     urgent: bool = False
-    claimant: str | None = attrs.field(default=None, validator=attrs.validators.optional(check_node))
+    claimant: str | None = checked(optional(check_node), default=None)
 
 
 @message(41)
 class Providers:
     """Response: these nodes have the zip. `records` has their signed records, if known, in any order."""
 
-    holders: tuple[Provider, ...] = attrs.field(validator=at_most(MAX_HOLDERS))
-    records: tuple[bytes, ...] = attrs.field(validator=each(MAX_HOLDERS, at_most(MAX_RECORD)))
+    holders: tuple[Provider, ...] = checked(at_most(MAX_HOLDERS))
+    records: tuple[bytes, ...] = checked(each(MAX_HOLDERS, at_most(MAX_RECORD)))
 
 
 @message(42)
@@ -175,7 +173,7 @@ class Wait:
 
     download: ActiveDownload
     limited: bool
-    record: bytes | None = attrs.field(validator=at_most(MAX_RECORD))
+    record: bytes | None = checked(at_most(MAX_RECORD))
 
 
 @message(43)
@@ -192,7 +190,7 @@ class Grant:
 class FetchYourself:
     """Response: download the zip without a lease, after `delay` milliseconds."""
 
-    delay: int = attrs.field(validator=between(0, MAX_FETCH_DELAY))
+    delay: int = checked(between(0, MAX_FETCH_DELAY))
 
 
 @message(45)
@@ -202,10 +200,10 @@ class GrantIntent:
     Only earlier versions send this. `instead_of` is the token of a lease that failed.
     """
 
-    key: bytes = attrs.field(validator=size(OBJECT_KEY_SIZE))
+    key: bytes = checked(size(OBJECT_KEY_SIZE))
     terms: SignedLease
-    record: bytes = attrs.field(validator=at_most(MAX_RECORD))
-    instead_of: bytes | None = attrs.field(default=None, validator=size(TOKEN_SIZE))
+    record: bytes = checked(at_most(MAX_RECORD))
+    instead_of: bytes | None = checked(size(TOKEN_SIZE), default=None)
 
 
 @message(46)
@@ -216,8 +214,8 @@ class GrantIntentReply:
     """
 
     terms: SignedLease | None
-    holders: tuple[Provider, ...] = attrs.field(validator=at_most(MAX_HOLDERS))
-    records: tuple[bytes, ...] = attrs.field(validator=each(MAX_HOLDERS, at_most(MAX_RECORD)))
+    holders: tuple[Provider, ...] = checked(at_most(MAX_HOLDERS))
+    records: tuple[bytes, ...] = checked(each(MAX_HOLDERS, at_most(MAX_RECORD)))
 
 
 @message(47)
@@ -227,20 +225,20 @@ class Renew:
     `limited` means that the fetcher is making progress, but has nothing more to upload for now.
     """
 
-    key: bytes = attrs.field(validator=size(OBJECT_KEY_SIZE))
+    key: bytes = checked(size(OBJECT_KEY_SIZE))
     terms: SignedLease
-    received: int = attrs.field(validator=between(0, MAX_ZIP_SIZE))
+    received: int = checked(between(0, MAX_ZIP_SIZE))
     limited: bool
-    record: bytes = attrs.field(validator=at_most(MAX_RECORD))
+    record: bytes = checked(at_most(MAX_RECORD))
 
 
 @message(48)
 class Release:
     """Notice from a fetcher to the homes: its lease has ended. `holding` describes the zip, if it was verified."""
 
-    key: bytes = attrs.field(validator=size(OBJECT_KEY_SIZE))
-    token: bytes = attrs.field(validator=size(TOKEN_SIZE))
-    reason: int = attrs.field(validator=between(DONE, STOPPED))
+    key: bytes = checked(size(OBJECT_KEY_SIZE))
+    token: bytes = checked(size(TOKEN_SIZE))
+    reason: int = checked(between(DONE, STOPPED))
     holding: Holding | None = None
 
 
@@ -252,17 +250,17 @@ class Stop:
     `record` is the other fetcher's signed record, if it is known.
     """
 
-    key: bytes = attrs.field(validator=size(OBJECT_KEY_SIZE))
-    token: bytes = attrs.field(validator=size(TOKEN_SIZE))
+    key: bytes = checked(size(OBJECT_KEY_SIZE))
+    token: bytes = checked(size(TOKEN_SIZE))
     instead: ActiveDownload | None
-    record: bytes | None = attrs.field(validator=at_most(MAX_RECORD))
+    record: bytes | None = checked(at_most(MAX_RECORD))
 
 
 @part
 class Location:
     """The result for one key of a Lookup: some of its providers, and any download in progress."""
 
-    holders: tuple[Provider, ...] = attrs.field(validator=at_most(MAX_LOOKUP_HOLDERS))
+    holders: tuple[Provider, ...] = checked(at_most(MAX_LOOKUP_HOLDERS))
     download: ActiveDownload | None
 
 
@@ -270,15 +268,15 @@ class Location:
 class Lookup:
     """Request: where are the zips of these modules (path@version)? The response is LookupReply."""
 
-    modules: tuple[str, ...] = attrs.field(validator=each(MAX_BATCH, at_most(MAX_NAME)))
+    modules: tuple[str, ...] = checked(each(MAX_BATCH, at_most(MAX_NAME)))
 
 
 @message(51)
 class LookupReply:
     """Response: one location for each module, in the order of the request."""
 
-    locations: tuple[Location, ...] = attrs.field(validator=at_most(MAX_BATCH))
-    records: tuple[bytes, ...] = attrs.field(validator=each(MAX_LOOKUP_RECORDS, at_most(MAX_RECORD)))
+    locations: tuple[Location, ...] = checked(at_most(MAX_BATCH))
+    records: tuple[bytes, ...] = checked(each(MAX_LOOKUP_RECORDS, at_most(MAX_RECORD)))
 
 
 @message(52)
@@ -288,20 +286,20 @@ class Advert:
     If `starts_log` is set, this entry begins a new log and the home discards the sender's earlier entries.
     """
 
-    session: bytes = attrs.field(validator=size(SESSION_SIZE))
-    sequence: int = attrs.field(validator=between(0, MAX_INT - 1))
+    session: bytes = checked(size(SESSION_SIZE))
+    sequence: int = checked(between(0, MAX_INT - 1))
     starts_log: bool
-    record: bytes = attrs.field(validator=at_most(MAX_RECORD))
-    added: tuple[Holding, ...] = attrs.field(validator=at_most(MAX_DELTAS))
-    removed: tuple[bytes, ...] = attrs.field(validator=each(MAX_DELTAS, size(OBJECT_KEY_SIZE)))
+    record: bytes = checked(at_most(MAX_RECORD))
+    added: tuple[Holding, ...] = checked(at_most(MAX_DELTAS))
+    removed: tuple[bytes, ...] = checked(each(MAX_DELTAS, size(OBJECT_KEY_SIZE)))
 
 
 @message(53)
 class AdvertAck:
     """Response: the sequence number that the home expects next in this session, or None to ask for a new log."""
 
-    session: bytes = attrs.field(validator=size(SESSION_SIZE))
-    next_sequence: int | None = attrs.field(validator=between(0, MAX_INT))
+    session: bytes = checked(size(SESSION_SIZE))
+    next_sequence: int | None = checked(between(0, MAX_INT))
 
 
 @message(54)
@@ -311,14 +309,14 @@ class Replicate:
     Each is either path@version, for a zip, or path@version/go.mod, for the metadata. The response is ReplicateAck.
     """
 
-    files: tuple[str, ...] = attrs.field(validator=each(MAX_REPLICATE_FILES, at_most(MAX_NAME)))
+    files: tuple[str, ...] = checked(each(MAX_REPLICATE_FILES, at_most(MAX_NAME)))
 
 
 @message(55)
 class ReplicateAck:
     """Response: the seed has, or will copy, the first `accepted` files. The others should be sent again later."""
 
-    accepted: int = attrs.field(validator=between(0, MAX_REPLICATE_FILES))
+    accepted: int = checked(between(0, MAX_REPLICATE_FILES))
 
 
 @message(56)
@@ -330,22 +328,22 @@ class LeafAdvert(Advert):
 class LeafFiles:
     """The files of one leaf, with the leaf's signed record."""
 
-    record: bytes = attrs.field(validator=at_most(MAX_RECORD))
-    holdings: tuple[Holding, ...] = attrs.field(validator=at_most(MAX_DELTAS))
+    record: bytes = checked(at_most(MAX_RECORD))
+    holdings: tuple[Holding, ...] = checked(at_most(MAX_DELTAS))
 
 
 @message(57)
 class DirectorAdvert(Advert):
     """Request from a director: an Advert that also lists files for which the provider is one of its leaves."""
 
-    leaves: tuple[LeafFiles, ...] = attrs.field(validator=at_most(MAX_LEAVES))
+    leaves: tuple[LeafFiles, ...] = checked(at_most(MAX_LEAVES))
 
 
 @message(58)
 class RetryAfter:
     """Response in crowd mode: all providers are busy, so claim the zip again after `delay` milliseconds."""
 
-    delay: int = attrs.field(validator=between(1, MAX_RETRY_AFTER))
+    delay: int = checked(between(1, MAX_RETRY_AFTER))
 
 
 @message(59)
@@ -355,5 +353,5 @@ class ForwardToHome:
     The response is the home's.
     """
 
-    home: str = attrs.field(validator=check_node)
-    request: bytes = attrs.field(validator=at_most(MAX_BATCH * (MAX_NAME + 4)))
+    home: str = checked(check_node)
+    request: bytes = checked(at_most(MAX_BATCH * (MAX_NAME + 4)))

@@ -6,10 +6,9 @@ The flags give the node's role and rank. `roles/machine.py` explains directors, 
 from __future__ import annotations
 
 import ipaddress
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
-
-import attrs
 
 from p2pmods.base.errors import MalformedData
 from p2pmods.base.util.addresses import join_host_port
@@ -22,7 +21,7 @@ from p2pmods.protocol.identity.key import (
     public_bytes,
     sign,
 )
-from p2pmods.protocol.wire.codec import MAX_INT, at_most, between, decode_part, encode_part, part, size
+from p2pmods.protocol.wire.codec import MAX_INT, at_most, between, checked, decode_part, encode_part, part, size
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -46,11 +45,12 @@ SPARED: Final = 512  # with LOW_BATTERY: it still serves a command that has no o
 _DOMAIN: Final = "node record"
 
 
-def _check_host(_: object, __: object, host: str) -> None:
+def _check_host(name: str, host: str) -> None:
     """Validate that `host` is a unicast IP address in canonical form.
 
     Link-local IPv6 addresses are rejected, because their meaning depends on the interface.
     """
+    at_most(39)(name, host)
     address = ipaddress.ip_address(host)
     link_local = address.version == 6 and address.is_link_local
     if str(address) != host or "%" in host or address.is_unspecified or address.is_multicast or link_local:
@@ -61,8 +61,8 @@ def _check_host(_: object, __: object, host: str) -> None:
 class Endpoint:
     """An IP address and port at which a node listens."""
 
-    host: str = attrs.field(validator=[at_most(39), _check_host])
-    port: int = attrs.field(validator=between(1, 65535))
+    host: str = checked(_check_host)
+    port: int = checked(between(1, 65535))
 
     def __str__(self) -> str:
         return join_host_port(self.host, self.port)
@@ -76,11 +76,11 @@ class NodeRecord:
     current.
     """
 
-    public_key: bytes = attrs.field(validator=size(PUBLIC_SIZE))
-    session: bytes = attrs.field(validator=size(SESSION_SIZE))
-    incarnation: int = attrs.field(validator=between(0, MAX_INT))
-    endpoints: tuple[Endpoint, ...] = attrs.field(validator=at_most(MAX_ENDPOINTS))
-    flags: int = attrs.field(validator=between(0, 0xFFFF))
+    public_key: bytes = checked(size(PUBLIC_SIZE))
+    session: bytes = checked(size(SESSION_SIZE))
+    incarnation: int = checked(between(0, MAX_INT))
+    endpoints: tuple[Endpoint, ...] = checked(at_most(MAX_ENDPOINTS))
+    flags: int = checked(between(0, 0xFFFF))
 
     @property
     def node_id(self) -> str:
@@ -95,11 +95,11 @@ class NodeRecord:
 class _SignedEnvelope:
     """The wire form of a signed record."""
 
-    record: bytes = attrs.field(validator=at_most(MAX_RECORD))
-    signature: bytes = attrs.field(validator=size(SIGNATURE_SIZE))
+    record: bytes = checked(at_most(MAX_RECORD))
+    signature: bytes = checked(size(SIGNATURE_SIZE))
 
 
-@attrs.frozen
+@dataclass(frozen=True, slots=True)
 class SignedRecord:
     """A record whose signature has been verified, with the signed bytes (`raw`) for forwarding."""
 

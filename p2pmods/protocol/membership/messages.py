@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-import attrs
-
 from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.identity.key import (
     NODE_ID_SIZE,
@@ -21,7 +19,7 @@ from p2pmods.protocol.identity.key import (
 )
 from p2pmods.protocol.identity.records import MAX_RECORD, SESSION_SIZE, Endpoint, NodeRecord
 from p2pmods.protocol.identity.swarm import SECRET_SIZE
-from p2pmods.protocol.wire.codec import MAX_INT, at_most, between, each, message, part, size
+from p2pmods.protocol.wire.codec import MAX_INT, at_most, between, checked, each, message, part, size
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -39,11 +37,11 @@ MAX_BUCKET_ITEMS: Final = 128  # records in one anti-entropy message, and likewi
 class Accusation:
     """SWIM's suspicion message: `accuser` states that `subject`, in this session and incarnation, did not answer."""
 
-    subject: bytes = attrs.field(validator=size(PUBLIC_SIZE))
-    session: bytes = attrs.field(validator=size(SESSION_SIZE))
-    incarnation: int = attrs.field(validator=between(0, MAX_INT))
-    accuser: bytes = attrs.field(validator=size(PUBLIC_SIZE))
-    signature: bytes = attrs.field(validator=size(SIGNATURE_SIZE))
+    subject: bytes = checked(size(PUBLIC_SIZE))
+    session: bytes = checked(size(SESSION_SIZE))
+    incarnation: int = checked(between(0, MAX_INT))
+    accuser: bytes = checked(size(PUBLIC_SIZE))
+    signature: bytes = checked(size(SIGNATURE_SIZE))
 
     def check(self) -> None:
         """Raise MalformedData unless the accuser signed this accusation."""
@@ -71,13 +69,13 @@ def _accusation_bytes(subject: bytes, session: bytes, incarnation: int, accuser:
 class News:
     """The gossip that is piggybacked on other messages: directors' signed records, and accusations."""
 
-    records: tuple[bytes, ...] = attrs.field(default=(), validator=each(MAX_NEWS, at_most(MAX_RECORD)))
-    accusations: tuple[Accusation, ...] = attrs.field(default=(), validator=at_most(MAX_NEWS))
+    records: tuple[bytes, ...] = checked(each(MAX_NEWS, at_most(MAX_RECORD)), default=())
+    accusations: tuple[Accusation, ...] = checked(at_most(MAX_NEWS), default=())
 
 
-def _check_target(_: object, attribute: attrs.Attribute[bytes], target: bytes) -> None:
+def _check_target(name: str, target: bytes) -> None:
     if len(target) not in (0, PUBLIC_SIZE):
-        raise ValueError(f"{attribute.name} has length {len(target)}")
+        raise ValueError(f"{name} has length {len(target)}")
 
 
 @message(20)
@@ -89,12 +87,12 @@ class Ping:
     than the ping.
     """
 
-    nonce: bytes = attrs.field(validator=size(NONCE_SIZE))
-    sender: bytes = attrs.field(validator=size(PUBLIC_SIZE))
-    target: bytes = attrs.field(validator=_check_target)
-    digest: bytes = attrs.field(validator=size(DIGEST_SIZE))
+    nonce: bytes = checked(size(NONCE_SIZE))
+    sender: bytes = checked(size(PUBLIC_SIZE))
+    target: bytes = checked(_check_target)
+    digest: bytes = checked(size(DIGEST_SIZE))
     news: News
-    padding: bytes = attrs.field(default=b"", validator=at_most(MAX_PADDING))
+    padding: bytes = checked(at_most(MAX_PADDING), default=b"")
 
     def with_news(self, news: News, padding: bytes = b"") -> Ping:
         """Return a copy with this news and padding."""
@@ -105,9 +103,9 @@ class Ping:
 class Ack:
     """The reply to a Ping, which shows that `sender` is alive. `nonce` echoes the ping's."""
 
-    nonce: bytes = attrs.field(validator=size(NONCE_SIZE))
-    sender: bytes = attrs.field(validator=size(PUBLIC_SIZE))
-    digest: bytes = attrs.field(validator=size(DIGEST_SIZE))
+    nonce: bytes = checked(size(NONCE_SIZE))
+    sender: bytes = checked(size(PUBLIC_SIZE))
+    digest: bytes = checked(size(DIGEST_SIZE))
     news: News
 
 
@@ -115,8 +113,8 @@ class Ack:
 class ProbeRequest:
     """A request for an indirect probe: the receiver should ping `target` at the address that it knows."""
 
-    nonce: bytes = attrs.field(validator=size(NONCE_SIZE))
-    target: bytes = attrs.field(validator=size(PUBLIC_SIZE))
+    nonce: bytes = checked(size(NONCE_SIZE))
+    target: bytes = checked(size(PUBLIC_SIZE))
 
 
 @message(23)
@@ -126,7 +124,7 @@ class ProbeReport:
     Even a negative result shows the requester that it can still receive messages.
     """
 
-    nonce: bytes = attrs.field(validator=size(NONCE_SIZE))
+    nonce: bytes = checked(size(NONCE_SIZE))
     answered: bool
 
 
@@ -144,8 +142,8 @@ class TableDigests:
     Bit i of `skip` is set if bucket i has already been compared.
     """
 
-    digests: bytes = attrs.field(validator=size(BUCKETS * DIGEST_SIZE))
-    skip: int = attrs.field(validator=between(0, MAX_INT))
+    digests: bytes = checked(size(BUCKETS * DIGEST_SIZE))
+    skip: int = checked(between(0, MAX_INT))
 
 
 @message(26)
@@ -155,17 +153,17 @@ class BucketContents:
     `accusations` explain why the sender considers some nodes dead that the requester may consider alive.
     """
 
-    covered: int = attrs.field(validator=between(0, MAX_INT))
-    records: tuple[bytes, ...] = attrs.field(validator=each(MAX_BUCKET_ITEMS, at_most(MAX_RECORD)))
-    accusations: tuple[Accusation, ...] = attrs.field(validator=at_most(MAX_BUCKET_ITEMS))
+    covered: int = checked(between(0, MAX_INT))
+    records: tuple[bytes, ...] = checked(each(MAX_BUCKET_ITEMS, at_most(MAX_RECORD)))
+    accusations: tuple[Accusation, ...] = checked(at_most(MAX_BUCKET_ITEMS))
 
 
 @message(27)
 class Missing:
     """Notice: the records and accusations that the receiver's BucketContents lacked."""
 
-    records: tuple[bytes, ...] = attrs.field(validator=each(MAX_BUCKET_ITEMS, at_most(MAX_RECORD)))
-    accusations: tuple[Accusation, ...] = attrs.field(validator=at_most(MAX_BUCKET_ITEMS))
+    records: tuple[bytes, ...] = checked(each(MAX_BUCKET_ITEMS, at_most(MAX_RECORD)))
+    accusations: tuple[Accusation, ...] = checked(at_most(MAX_BUCKET_ITEMS))
 
 
 MAX_ADDRESSES: Final = 4  # the same limit as in an invite
@@ -178,16 +176,16 @@ class NewSecret:
     `addresses` are the sender's addresses under the new secret.
     """
 
-    secret: bytes = attrs.field(validator=size(SECRET_SIZE))
-    revoked: str | None = attrs.field(validator=size(NODE_ID_SIZE))
-    addresses: tuple[Endpoint, ...] = attrs.field(validator=at_most(MAX_ADDRESSES))
+    secret: bytes = checked(size(SECRET_SIZE))
+    revoked: str | None = checked(size(NODE_ID_SIZE))
+    addresses: tuple[Endpoint, ...] = checked(at_most(MAX_ADDRESSES))
 
 
 @message(29)
 class NewSecretAck:
     """Response: the sender has joined under the new secret, at these addresses."""
 
-    addresses: tuple[Endpoint, ...] = attrs.field(validator=at_most(MAX_ADDRESSES))
+    addresses: tuple[Endpoint, ...] = checked(at_most(MAX_ADDRESSES))
 
 
 MAX_ROSTER: Final = 512  # members in a roster; with the longest names, they fill one message
@@ -197,7 +195,7 @@ MAX_FORMER_SECRETS: Final = 8  # rotations that a member can miss and still catc
 MAX_ABSENCE: Final = (1 << 32) - 1  # seconds
 
 
-def check_node_id(_: object, __: object, node_id: str) -> None:
+def check_node_id(_field: str, node_id: str) -> None:
     """Validate a field that holds a node ID."""
     try:
         public_key_from_id(node_id)
@@ -212,9 +210,9 @@ class RosterEntry:
     Times are relative because clocks differ. In RosterContents, MAX_ABSENCE means that it has left the team.
     """
 
-    node_id: str = attrs.field(validator=check_node_id)
-    name: bytes = attrs.field(validator=at_most(MAX_NAME_SIZE))
-    absence: int = attrs.field(validator=between(0, MAX_ABSENCE))
+    node_id: str = checked(check_node_id)
+    name: bytes = checked(at_most(MAX_NAME_SIZE))
+    absence: int = checked(between(0, MAX_ABSENCE))
 
 
 @message(33)
@@ -226,7 +224,7 @@ class GetRoster:
 class RosterContents:
     """Response: the members that the sender knows, without itself."""
 
-    members: tuple[RosterEntry, ...] = attrs.field(validator=at_most(MAX_ROSTER))
+    members: tuple[RosterEntry, ...] = checked(at_most(MAX_ROSTER))
 
 
 @message(35)
@@ -237,11 +235,11 @@ class Rotate:
     `revoked` is needed only to pass the secret to a node that knows NewSecret but not this message.
     """
 
-    secret: bytes = attrs.field(validator=size(SECRET_SIZE), repr=False)
-    members: tuple[RosterEntry, ...] = attrs.field(validator=at_most(MAX_ROSTER))
-    revoked: tuple[str, ...] = attrs.field(validator=each(MAX_REVOKED, check_node_id))
+    secret: bytes = checked(size(SECRET_SIZE), is_secret=True)
+    members: tuple[RosterEntry, ...] = checked(at_most(MAX_ROSTER))
+    revoked: tuple[str, ...] = checked(each(MAX_REVOKED, check_node_id))
     allows_catch_up: bool
-    addresses: tuple[Endpoint, ...] = attrs.field(validator=at_most(MAX_ADDRESSES))
+    addresses: tuple[Endpoint, ...] = checked(at_most(MAX_ADDRESSES))
 
 
 @message(36)
@@ -251,11 +249,9 @@ class CatchUp:
     `secrets` are all the successors of this link's secret, oldest first. `members` is the sender's roster.
     """
 
-    secrets: tuple[bytes, ...] = attrs.field(
-        validator=[attrs.validators.min_len(1), *each(MAX_FORMER_SECRETS, size(SECRET_SIZE))], repr=False
-    )
-    members: tuple[RosterEntry, ...] = attrs.field(validator=at_most(MAX_ROSTER))
-    addresses: tuple[Endpoint, ...] = attrs.field(validator=at_most(MAX_ADDRESSES))
+    secrets: tuple[bytes, ...] = checked(each(MAX_FORMER_SECRETS, size(SECRET_SIZE), min_length=1), is_secret=True)
+    members: tuple[RosterEntry, ...] = checked(at_most(MAX_ROSTER))
+    addresses: tuple[Endpoint, ...] = checked(at_most(MAX_ADDRESSES))
 
 
 @message(37)

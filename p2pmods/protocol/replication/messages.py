@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-import attrs
-
 from p2pmods.protocol.identity.key import NODE_ID_SIZE, SIGNATURE_SIZE
 from p2pmods.protocol.replication.needs import DIGEST_SIZE, MAX_LINE, MAX_NEEDS
-from p2pmods.protocol.wire.codec import MAX_INT, at_most, between, message, part, size
+from p2pmods.protocol.wire.codec import MAX_INT, at_most, between, checked, message, part, size
 
 MAX_MEMBERS: Final = 1000  # catalogs of one team, so that a list of them fits in one message
 MAX_SETS: Final = 256  # sets in one catalog
@@ -37,9 +35,9 @@ def passed_on_for(set_id: bytes) -> str:
 class SetSummary:
     """An announced set of `count` files. `id` is random, and stays the same when the project changes."""
 
-    id: bytes = attrs.field(validator=size(ID_SIZE))
-    digest: bytes = attrs.field(validator=size(DIGEST_SIZE))
-    count: int = attrs.field(validator=between(1, MAX_NEEDS))
+    id: bytes = checked(size(ID_SIZE))
+    digest: bytes = checked(size(DIGEST_SIZE))
+    count: int = checked(between(1, MAX_NEEDS))
 
     @property
     def is_project(self) -> bool:
@@ -54,29 +52,29 @@ class Announcement:
     GOOS-GOARCH, "seed" or "". `kept` is a concatenation of the digest prefixes of the sets that it has completely.
     """
 
-    node: str = attrs.field(validator=size(NODE_ID_SIZE))
-    team: str = attrs.field(validator=at_most(63))
-    tag: str = attrs.field(validator=at_most(64))
-    serial: int = attrs.field(validator=between(0, MAX_INT))
-    platform: str = attrs.field(validator=at_most(32))
-    sets: tuple[SetSummary, ...] = attrs.field(validator=at_most(MAX_SETS))
-    kept: bytes = attrs.field(validator=at_most(MAX_KEPT_SETS * ID_SIZE))
+    node: str = checked(size(NODE_ID_SIZE))
+    team: str = checked(at_most(63))
+    tag: str = checked(at_most(64))
+    serial: int = checked(between(0, MAX_INT))
+    platform: str = checked(at_most(32))
+    sets: tuple[SetSummary, ...] = checked(at_most(MAX_SETS))
+    kept: bytes = checked(at_most(MAX_KEPT_SETS * ID_SIZE))
 
 
 @part
 class CatalogVersion:
     """The serial of one member's catalog."""
 
-    node: str = attrs.field(validator=size(NODE_ID_SIZE))
-    serial: int = attrs.field(validator=between(0, (1 << 32) - 1))
+    node: str = checked(size(NODE_ID_SIZE))
+    serial: int = checked(between(0, (1 << 32) - 1))
 
 
 @part
 class Cursor:
     """A position in a node's log of changed catalogs. `epoch` is random, and changes when the node restarts."""
 
-    epoch: bytes = attrs.field(validator=size(ID_SIZE))
-    position: int = attrs.field(validator=between(0, MAX_INT))
+    epoch: bytes = checked(size(ID_SIZE))
+    position: int = checked(between(0, MAX_INT))
 
 
 @message(110)
@@ -98,14 +96,14 @@ class CatalogList:
     """Response: the changed catalogs, and the cursor for the next request."""
 
     cursor: Cursor
-    versions: tuple[CatalogVersion, ...] = attrs.field(validator=at_most(MAX_MEMBERS))
+    versions: tuple[CatalogVersion, ...] = checked(at_most(MAX_MEMBERS))
 
 
 @message(113)
 class GetCatalog:
     """Request for a member's catalog. The response is Catalog."""
 
-    node: str = attrs.field(validator=size(NODE_ID_SIZE))
+    node: str = checked(size(NODE_ID_SIZE))
 
 
 @message(114)
@@ -113,22 +111,22 @@ class Catalog:
     """Response: an announcement that its member has signed, so that any teammate can pass it on."""
 
     announcement: Announcement
-    signature: bytes = attrs.field(validator=size(SIGNATURE_SIZE))
+    signature: bytes = checked(size(SIGNATURE_SIZE))
 
 
 @message(115)
 class GetFingerprints:
     """Request for the fingerprint of each file in a set, in the order of the files. The response is SetFollows."""
 
-    digest: bytes = attrs.field(validator=size(DIGEST_SIZE))
+    digest: bytes = checked(size(DIGEST_SIZE))
 
 
 @message(116)
 class GetNeeds:
     """Request for the files of a set whose bits are set in `wanted`. The response is SetFollows."""
 
-    digest: bytes = attrs.field(validator=size(DIGEST_SIZE))
-    wanted: bytes = attrs.field(validator=at_most(MAX_NEEDS // 8))
+    digest: bytes = checked(size(DIGEST_SIZE))
+    wanted: bytes = checked(at_most(MAX_NEEDS // 8))
 
 
 @message(117)
@@ -140,11 +138,11 @@ class SetFollows:
 class ConfirmKept:
     """Request: which of these files, each a `Need.line` with its hash, do you keep? The response is KeptFiles."""
 
-    lines: bytes = attrs.field(validator=at_most(MAX_CONFIRMED * MAX_LINE))
+    lines: bytes = checked(at_most(MAX_CONFIRMED * MAX_LINE))
 
 
 @message(119)
 class KeptFiles:
     """Response: a bit for each file that the sender has just read back, and protects as a last copy."""
 
-    kept: bytes = attrs.field(validator=at_most(MAX_CONFIRMED // 8))
+    kept: bytes = checked(at_most(MAX_CONFIRMED // 8))

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-import attrs
-
 from p2pmods.protocol.identity.records import MAX_RECORD, Endpoint
-from p2pmods.protocol.wire.codec import at_most, between, each, message
+from p2pmods.protocol.wire.codec import at_most, between, checked, each, message
 
 MAX_RECORDS: Final = 64  # records in one response
 MAX_LISTED: Final = 256  # directors in one list: twice `Seats.maximum`
@@ -21,7 +19,7 @@ class DialBack:
     The response is DialBackReply.
     """
 
-    port: int = attrs.field(validator=between(1, 65535))
+    port: int = checked(between(1, 65535))
 
 
 @message(11)
@@ -35,14 +33,14 @@ class DialBackReply:
 class LegacyListDirectors:
     """Request: the legacy form of ListDirectors. `record` is the requester's own. The response is Directors."""
 
-    record: bytes = attrs.field(validator=at_most(MAX_RECORD))
+    record: bytes = checked(at_most(MAX_RECORD))
 
 
 @message(13)
 class Directors:
     """Response: the signed records of directors, starting with the responder's own if it is one."""
 
-    records: tuple[bytes, ...] = attrs.field(validator=each(MAX_RECORDS, at_most(MAX_RECORD)))
+    records: tuple[bytes, ...] = checked(each(MAX_RECORDS, at_most(MAX_RECORD)))
 
 
 @message(19)
@@ -54,14 +52,14 @@ class ListDirectors:
     that the requester lacks.
     """
 
-    record: bytes | None = attrs.field(validator=at_most(MAX_RECORD))
-    digest: bytes = attrs.field(validator=at_most(TAG_SIZE))
-    wanted: bytes = attrs.field(validator=at_most(MAX_RECORDS * TAG_SIZE))
+    record: bytes | None = checked(at_most(MAX_RECORD))
+    digest: bytes = checked(at_most(TAG_SIZE))
+    wanted: bytes = checked(at_most(MAX_RECORDS * TAG_SIZE))
 
 
 @message(31)
 class ListDirectorsReply:
     """Response: the tags of the responder's list, or None if it is unchanged, and the requested records."""
 
-    tags: bytes | None = attrs.field(validator=at_most(MAX_LISTED * TAG_SIZE))
-    records: tuple[bytes, ...] = attrs.field(validator=each(MAX_RECORDS, at_most(MAX_RECORD)))
+    tags: bytes | None = checked(at_most(MAX_LISTED * TAG_SIZE))
+    records: tuple[bytes, ...] = checked(each(MAX_RECORDS, at_most(MAX_RECORD)))

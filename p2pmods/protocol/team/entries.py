@@ -11,8 +11,6 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
-import attrs
-
 from p2pmods.base.errors import MalformedData
 from p2pmods.config.values.machine_labels import is_machine_name
 from p2pmods.config.values.tickets import LABEL
@@ -27,7 +25,17 @@ from p2pmods.protocol.identity.key import (
     sign,
 )
 from p2pmods.protocol.membership.messages import check_node_id
-from p2pmods.protocol.wire.codec import MAX_ELEMENTS, at_most, between, decode_part, each, encode_part, part, size
+from p2pmods.protocol.wire.codec import (
+    MAX_ELEMENTS,
+    at_most,
+    between,
+    checked,
+    decode_part,
+    each,
+    encode_part,
+    part,
+    size,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -50,17 +58,17 @@ T_co = TypeVar("T_co", covariant=True)
 T = TypeVar("T")
 
 
-def _check_name(_: object, __: object, name: str) -> None:
+def _check_name(_field: str, name: str) -> None:
     if name and not is_machine_name(name):
         raise ValueError("invalid name")
 
 
-def _check_label(_: object, __: object, label: str) -> None:
+def _check_label(_field: str, label: str) -> None:
     if label and not LABEL.fullmatch(label):
         raise ValueError("invalid label")
 
 
-def _check_address(_: object, __: object, address: str) -> None:
+def _check_address(_field: str, address: str) -> None:
     if len(address) > _MAX_ADDRESS_LENGTH or parse_address(address).port == 0:
         raise ValueError("invalid address")
 
@@ -69,19 +77,19 @@ def _check_address(_: object, __: object, address: str) -> None:
 class Entry:
     """An entry as it is sent. `term` is the signer's term as an administrator, or 0 if that does not matter."""
 
-    kind: int = attrs.field(validator=between(0, 255))
-    signer: str = attrs.field(validator=check_node_id)
-    term: int = attrs.field(validator=between(0, MAX_TERM))
-    payload: bytes = attrs.field(validator=at_most(MAX_ENTRY))
-    signature: bytes = attrs.field(validator=size(SIGNATURE_SIZE))
+    kind: int = checked(between(0, 255))
+    signer: str = checked(check_node_id)
+    term: int = checked(between(0, MAX_TERM))
+    payload: bytes = checked(at_most(MAX_ENTRY))
+    signature: bytes = checked(size(SIGNATURE_SIZE))
 
 
 @part
 class Appointment:
     """Signed by the root: `node` is an administrator if `term` is odd. Each change adds 1 to the node's term."""
 
-    node: str = attrs.field(validator=check_node_id)
-    term: int = attrs.field(validator=between(1, MAX_TERM))
+    node: str = checked(check_node_id)
+    term: int = checked(between(1, MAX_TERM))
 
 
 class Standing(IntEnum):
@@ -99,9 +107,9 @@ class Seat:
     For a removed key, `ticket` is the tag of the removal instead; see `rolls.Removal`.
     """
 
-    node: str = attrs.field(validator=size(NODE_ID_SIZE))
-    standing: int = attrs.field(validator=between(Standing.MEMBER, Standing.REMOVED))
-    ticket: bytes = attrs.field(validator=at_most(SHORT_SIZE))
+    node: str = checked(size(NODE_ID_SIZE))
+    standing: int = checked(between(Standing.MEMBER, Standing.REMOVED))
+    ticket: bytes = checked(at_most(SHORT_SIZE))
 
 
 @part
@@ -112,13 +120,13 @@ class Roll:
     of the same signer whose `serial` is at most `previous`. `revoked` has the IDs of the removed CI tickets.
     """
 
-    serial: int = attrs.field(validator=_NUMBER)
-    previous: int = attrs.field(validator=_NUMBER)
-    covers: tuple[bytes, ...] = attrs.field(validator=each(MAX_ELEMENTS, size(ID_SIZE)))
+    serial: int = checked(_NUMBER)
+    previous: int = checked(_NUMBER)
+    covers: tuple[bytes, ...] = checked(each(MAX_ELEMENTS, size(ID_SIZE)))
     seats: tuple[Seat, ...]
-    revoked: tuple[bytes, ...] = attrs.field(validator=each(MAX_ELEMENTS, size(SHORT_SIZE)))
+    revoked: tuple[bytes, ...] = checked(each(MAX_ELEMENTS, size(SHORT_SIZE)))
 
-    def __attrs_post_init__(self) -> None:
+    def __post_init__(self) -> None:
         if self.previous >= self.serial:
             raise ValueError("a roll must be later than the previous one")
 
@@ -127,8 +135,8 @@ class Roll:
 class SecretHash:
     """Signed by an administrator or the root: the `hash_secret` of the team's secret while it is in `state`."""
 
-    state: bytes = attrs.field(validator=size(SHORT_SIZE))
-    digest: bytes = attrs.field(validator=size(ID_SIZE))
+    state: bytes = checked(size(SHORT_SIZE))
+    digest: bytes = checked(size(ID_SIZE))
 
 
 @part
@@ -139,11 +147,11 @@ class Invitation:
     `expires`, and only while the team is in `state`.
     """
 
-    key: bytes = attrs.field(validator=size(PUBLIC_SIZE))
-    state: bytes = attrs.field(validator=size(SHORT_SIZE))
-    issued: int = attrs.field(validator=_NUMBER)
-    expires: int = attrs.field(validator=_NUMBER)
-    label: str = attrs.field(validator=_check_label)
+    key: bytes = checked(size(PUBLIC_SIZE))
+    state: bytes = checked(size(SHORT_SIZE))
+    issued: int = checked(_NUMBER)
+    expires: int = checked(_NUMBER)
+    label: str = checked(_check_label)
 
     @property
     def id(self) -> bytes:
@@ -154,9 +162,9 @@ class Invitation:
 class Claim:
     """A ticket's Invitation entry, and the ticket key's signature on the ID of the `node` that presents it."""
 
-    node: str = attrs.field(validator=check_node_id)
+    node: str = checked(check_node_id)
     invitation: Entry
-    proof: bytes = attrs.field(validator=size(SIGNATURE_SIZE))
+    proof: bytes = checked(size(SIGNATURE_SIZE))
 
 
 @part
@@ -164,7 +172,7 @@ class Admission:
     """Signed by a member: it received `claim` at the time `at`, before the ticket expired."""
 
     claim: Claim
-    at: int = attrs.field(validator=_NUMBER)
+    at: int = checked(_NUMBER)
 
 
 @part
@@ -174,11 +182,11 @@ class Policy:
     `policies.py` decides which policies apply. See also `Document.epoch`.
     """
 
-    epoch: int = attrs.field(validator=_NUMBER)
-    number: int = attrs.field(validator=_NUMBER)
-    author: str = attrs.field(validator=check_node_id)
-    name: str = attrs.field(validator=_check_name)
-    at: int = attrs.field(validator=_NUMBER)
+    epoch: int = checked(_NUMBER)
+    number: int = checked(_NUMBER)
+    author: str = checked(check_node_id)
+    name: str = checked(_check_name)
+    at: int = checked(_NUMBER)
     text: str
 
 
@@ -186,10 +194,10 @@ class Policy:
 class Profile:
     """Signed by a member about itself. `policy` is the ID of the Policy entry that it applies, or is empty."""
 
-    serial: int = attrs.field(validator=_NUMBER)
-    name: str = attrs.field(validator=_check_name)
-    version: str = attrs.field(validator=at_most(32))
-    policy: bytes = attrs.field(validator=at_most(ID_SIZE))
+    serial: int = checked(_NUMBER)
+    name: str = checked(_check_name)
+    version: str = checked(at_most(32))
+    policy: bytes = checked(at_most(ID_SIZE))
     has_left: bool
 
 
@@ -197,8 +205,8 @@ class Profile:
 class Addresses:
     """Signed by an administrator or the root: where every member looks for the team, as `HOST:PORT`, newest first."""
 
-    serial: int = attrs.field(validator=_NUMBER)
-    addresses: tuple[str, ...] = attrs.field(validator=each(MAX_TEAM_ADDRESSES, _check_address))
+    serial: int = checked(_NUMBER)
+    addresses: tuple[str, ...] = checked(each(MAX_TEAM_ADDRESSES, _check_address))
 
 
 @part
@@ -208,7 +216,7 @@ class Resignation:
     `kept` is the concatenation of their IDs.
     """
 
-    kept: bytes = attrs.field(validator=at_most(MAX_ENTRIES * ID_SIZE))
+    kept: bytes = checked(at_most(MAX_ENTRIES * ID_SIZE))
 
 
 _BODIES: Final = (Appointment, Roll, SecretHash, Invitation, Admission, Policy, Profile, Addresses, Resignation)

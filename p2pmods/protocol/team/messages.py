@@ -2,13 +2,11 @@
 
 from typing import Final
 
-import attrs
-
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.identity.swarm import SECRET_SIZE
 from p2pmods.protocol.membership.messages import MAX_ADDRESSES
 from p2pmods.protocol.team.entries import ID_SIZE, MAX_ENTRIES, MAX_NUMBER, Claim
-from p2pmods.protocol.wire.codec import at_most, between, message, size
+from p2pmods.protocol.wire.codec import at_most, between, checked, message, size
 from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
 
 # The refusals of GetEntries.
@@ -24,10 +22,10 @@ class GetEntries:
     receiver lacks, the receiver first sends a GetEntries of its own, with `is_reply` set.
     """
 
-    known: bytes = attrs.field(validator=at_most(MAX_ENTRIES * ID_SIZE))
-    secret: bytes = attrs.field(validator=size(ID_SIZE))
+    known: bytes = checked(at_most(MAX_ENTRIES * ID_SIZE))
+    secret: bytes = checked(size(ID_SIZE))
     claim: Claim | None
-    clock: int = attrs.field(validator=between(0, MAX_NUMBER))
+    clock: int = checked(between(0, MAX_NUMBER))
     is_reply: bool
 
 
@@ -38,5 +36,5 @@ class EntriesFollow:
     `addresses` are where the responder listens.
     """
 
-    secret: bytes | None = attrs.field(validator=size(SECRET_SIZE), repr=False)
-    addresses: tuple[Endpoint, ...] = attrs.field(validator=at_most(MAX_ADDRESSES))
+    secret: bytes | None = checked(size(SECRET_SIZE), is_secret=True)
+    addresses: tuple[Endpoint, ...] = checked(at_most(MAX_ADDRESSES))

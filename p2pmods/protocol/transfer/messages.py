@@ -10,8 +10,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-import attrs
-
 from p2pmods.base.errors import MalformedData
 from p2pmods.go.gomod.h1 import h1_digest
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
@@ -23,6 +21,7 @@ from p2pmods.protocol.wire.codec import (
     MAX_MESSAGE,
     at_most,
     between,
+    checked,
     decode,
     decode_as,
     each,
@@ -72,8 +71,8 @@ FETCH_YOURSELF: Final = 2  # the home cannot get the files, so the requester mus
 class _ModuleFields:
     """The leading fields of a message about one module version."""
 
-    path: str = attrs.field(validator=at_most(MAX_PATH))
-    version: str = attrs.field(validator=at_most(MAX_VERSION))
+    path: str = checked(at_most(MAX_PATH))
+    version: str = checked(at_most(MAX_VERSION))
 
     @property
     def module(self) -> ModuleVersion:
@@ -85,7 +84,7 @@ class _ModuleFields:
 class _FileFields(_ModuleFields):
     """The leading fields of a message about one file of a module version."""
 
-    kind: int = attrs.field(validator=between(INFO, ZIP))
+    kind: int = checked(between(INFO, ZIP))
 
     @property
     def key(self) -> FileKey:
@@ -102,9 +101,9 @@ class GetFile(_FileFields):
     downloaded.
     """
 
-    offset: int = attrs.field(validator=between(0, MAX_ZIP))
-    sha256: bytes | None = attrs.field(default=None, validator=size(SHA256_SIZE))
-    token: bytes | None = attrs.field(default=None, validator=size(TOKEN_SIZE))
+    offset: int = checked(between(0, MAX_ZIP))
+    sha256: bytes | None = checked(size(SHA256_SIZE), default=None)
+    token: bytes | None = checked(size(TOKEN_SIZE), default=None)
     in_pieces: bool = False
 
 
@@ -112,8 +111,8 @@ class GetFile(_FileFields):
 class FileHead:
     """Response: the rest of the file follows as the body. Both fields are None while it is still being downloaded."""
 
-    length: int | None = attrs.field(validator=between(0, MAX_ZIP))
-    sha256: bytes | None = attrs.field(validator=size(SHA256_SIZE))
+    length: int | None = checked(between(0, MAX_ZIP))
+    sha256: bytes | None = checked(size(SHA256_SIZE))
 
 
 @message(72)
@@ -124,17 +123,17 @@ class GetMetadata(_FileFields):
     AskRecord. The response is a MetadataHead, with a body (see `pack_metadata`) unless its state is FETCH_YOURSELF.
     """
 
-    kind: int = attrs.field(validator=between(INFO, MOD))
+    kind: int = checked(between(INFO, MOD))
     cached_only: bool
-    tree: int = attrs.field(validator=between(0, MAX_TREE_SIZE))
-    levels: int = attrs.field(validator=between(0, MAX_LEVELS))
+    tree: int = checked(between(0, MAX_TREE_SIZE))
+    levels: int = checked(between(0, MAX_LEVELS))
 
 
 @message(73)
 class MetadataHead:
     """Response to GetMetadata. `state` is READY, FETCHING or FETCH_YOURSELF."""
 
-    state: int = attrs.field(validator=between(READY, FETCH_YOURSELF))
+    state: int = checked(between(READY, FETCH_YOURSELF))
 
 
 @message(74)
@@ -145,22 +144,22 @@ class MetadataFiles:
     database.
     """
 
-    info: bytes | None = attrs.field(validator=at_most(MAX_METADATA))
-    mod: bytes | None = attrs.field(validator=at_most(MAX_METADATA))
+    info: bytes | None = checked(at_most(MAX_METADATA))
+    mod: bytes | None = checked(at_most(MAX_METADATA))
 
 
 @message(75)
 class GetVersions:
     """Request: for which versions of a module does the peer have a verified `.mod`? The response is Versions."""
 
-    path: str = attrs.field(validator=at_most(MAX_PATH))
+    path: str = checked(at_most(MAX_PATH))
 
 
 @message(76)
 class Versions:
     """Response: the versions, in any order. If there are too many, only the highest are listed."""
 
-    versions: tuple[str, ...] = attrs.field(validator=each(MAX_VERSIONS, at_most(MAX_VERSION)))
+    versions: tuple[str, ...] = checked(each(MAX_VERSIONS, at_most(MAX_VERSION)))
 
 
 @message(84)
@@ -170,8 +169,8 @@ class GetByHash(_FileFields):
     In a team the file need not be verified, because the requester's go.sum supplies the hash.
     """
 
-    kind: int = attrs.field(validator=between(MOD, ZIP))
-    h1: bytes = attrs.field(validator=size(SHA256_SIZE))
+    kind: int = checked(between(MOD, ZIP))
+    h1: bytes = checked(size(SHA256_SIZE))
 
 
 @message(86)
@@ -191,8 +190,8 @@ class GetCopiedManifest(_ModuleFields):
 class ManifestReply:
     """Response: a signed manifest, and an `.info` with the Version and, if they are known, Time and Origin."""
 
-    manifest: bytes = attrs.field(validator=at_most(MAX_MANIFEST))
-    info: bytes = attrs.field(validator=at_most(MAX_INFO))
+    manifest: bytes = checked(at_most(MAX_MANIFEST))
+    info: bytes = checked(at_most(MAX_INFO))
 
 
 @message(97)
@@ -200,7 +199,7 @@ class GetUnsigned(_ModuleFields):
     """Request for what a teammate has of a private version without a manifest. The response is UnsignedReply."""
 
 
-def _check_hashes(_: object, __: object, hashes: tuple[str, ...]) -> None:
+def _check_hashes(_field: str, hashes: tuple[str, ...]) -> None:
     if len(hashes) > MAX_UNSIGNED_HASHES or not all(map(h1_digest, hashes)):
         raise ValueError("invalid list of hashes")
 
@@ -209,9 +208,9 @@ def _check_hashes(_: object, __: object, hashes: tuple[str, ...]) -> None:
 class UnsignedReply:
     """Response: the `h1:` hashes of the sender's copies that no manifest lists, and the `.info` if it has one."""
 
-    mod_hashes: tuple[str, ...] = attrs.field(validator=_check_hashes)
-    zip_hashes: tuple[str, ...] = attrs.field(validator=_check_hashes)
-    info: bytes = attrs.field(validator=at_most(MAX_INFO))
+    mod_hashes: tuple[str, ...] = checked(_check_hashes)
+    zip_hashes: tuple[str, ...] = checked(_check_hashes)
+    info: bytes = checked(at_most(MAX_INFO))
 
     def hashes(self, kind: FileKind) -> tuple[str, ...]:
         return self.zip_hashes if kind is FileKind.ZIP else self.mod_hashes
@@ -221,15 +220,15 @@ class UnsignedReply:
 class ManifestConflict(_ModuleFields):
     """Notice: two signed manifests state different hashes for one module version."""
 
-    first: bytes = attrs.field(validator=at_most(MAX_MANIFEST))
-    second: bytes = attrs.field(validator=at_most(MAX_MANIFEST))
+    first: bytes = checked(at_most(MAX_MANIFEST))
+    second: bytes = checked(at_most(MAX_MANIFEST))
 
 
 @message(85)
 class WhichByHash:
     """Request: which of these files could the peer serve by hash? The response is a Have with one bit per file."""
 
-    files: tuple[GetByHash, ...] = attrs.field(validator=at_most(MAX_QUERIED_FILES))
+    files: tuple[GetByHash, ...] = checked(at_most(MAX_QUERIED_FILES))
 
 
 @dataclass(frozen=True, slots=True)
@@ -279,10 +278,10 @@ def piece_count(length: int) -> int:
 class ZipName(_ModuleFields):
     """Identifies a zip, either by its `sha256` or by the `token` of the lease under which it is being downloaded."""
 
-    sha256: bytes | None = attrs.field(validator=size(SHA256_SIZE))
-    token: bytes | None = attrs.field(validator=size(TOKEN_SIZE))
+    sha256: bytes | None = checked(size(SHA256_SIZE))
+    token: bytes | None = checked(size(TOKEN_SIZE))
 
-    def __attrs_post_init__(self) -> None:
+    def __post_init__(self) -> None:
         if (self.sha256 is None) == (self.token is None):
             raise ValueError("exactly one of sha256 and token must be set")
 
@@ -308,8 +307,8 @@ class Follow:
     """
 
     name: ZipName
-    known: int = attrs.field(validator=between(0, MAX_PIECES))
-    record: bytes = attrs.field(validator=at_most(MAX_RECORD))
+    known: int = checked(between(0, MAX_PIECES))
+    record: bytes = checked(at_most(MAX_RECORD))
 
 
 @message(78)
@@ -325,13 +324,13 @@ class PieceHashes:
     key of the list's creator, whose `signature` covers the list up to the last of these hashes.
     """
 
-    start: int = attrs.field(validator=between(0, MAX_PIECES))
-    hashes: bytes = attrs.field(validator=at_most(HASHES_PER_MESSAGE * SHA256_SIZE))
-    length: int | None = attrs.field(validator=between(0, MAX_ZIP))
-    signer: bytes = attrs.field(validator=size(PUBLIC_KEY_SIZE))
-    signature: bytes = attrs.field(validator=size(SIGNATURE_SIZE))
+    start: int = checked(between(0, MAX_PIECES))
+    hashes: bytes = checked(at_most(HASHES_PER_MESSAGE * SHA256_SIZE))
+    length: int | None = checked(between(0, MAX_ZIP))
+    signer: bytes = checked(size(PUBLIC_KEY_SIZE))
+    signature: bytes = checked(size(SIGNATURE_SIZE))
 
-    def __attrs_post_init__(self) -> None:
+    def __post_init__(self) -> None:
         if len(self.hashes) % SHA256_SIZE:
             raise ValueError("truncated hash")
 
@@ -340,14 +339,14 @@ class PieceHashes:
 class Have:
     """Announcement: the sender has these pieces, in addition to earlier ones. Bit i of byte j is piece 8j + i."""
 
-    pieces: bytes = attrs.field(validator=at_most((MAX_PIECES + 7) // 8))
+    pieces: bytes = checked(at_most((MAX_PIECES + 7) // 8))
 
 
 @message(81)
 class OtherFollowers:
     """Announcement: the signed records of other nodes that follow the sender for this zip."""
 
-    records: tuple[bytes, ...] = attrs.field(validator=each(MAX_OTHER_FOLLOWERS, at_most(MAX_RECORD)))
+    records: tuple[bytes, ...] = checked(each(MAX_OTHER_FOLLOWERS, at_most(MAX_RECORD)))
 
 
 Announcement = PieceHashes | Have | OtherFollowers
@@ -358,8 +357,8 @@ class GetPieces:
     """Request: send `count` announced pieces, starting at `first`. The response is Pieces."""
 
     name: ZipName
-    first: int = attrs.field(validator=between(0, MAX_PIECES - 1))
-    count: int = attrs.field(validator=between(1, MAX_PIECES_PER_REQUEST))
+    first: int = checked(between(0, MAX_PIECES - 1))
+    count: int = checked(between(1, MAX_PIECES_PER_REQUEST))
 
 
 @message(83)

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-import attrs
-
 from p2pmods.protocol.identity.key import NODE_ID_SIZE
-from p2pmods.protocol.wire.codec import MAX_MESSAGE, at_most, between, each, message, size
+from p2pmods.protocol.wire.codec import MAX_MESSAGE, at_most, between, checked, each, message, size
 
 MAX_SURVEY_REQUESTS: Final = 32
 # Bytes in all requests of a Survey together, or in one response. The rest of a message is left for its other fields.
@@ -21,7 +19,7 @@ class Survey:
     Each is a GetManifest, GetCopiedManifest, GetUnsigned, GetVersions or WhichByHash. The response is SurveyAck.
     """
 
-    requests: tuple[bytes, ...] = attrs.field(validator=each(MAX_SURVEY_REQUESTS, at_most(MAX_SURVEY_PAYLOAD)))
+    requests: tuple[bytes, ...] = checked(each(MAX_SURVEY_REQUESTS, at_most(MAX_SURVEY_PAYLOAD)))
     forward: bool
 
 
@@ -34,6 +32,6 @@ class SurveyAck:
 class SurveyAnswer:
     """The encoded response of `node` to the request with this index. A node that has nothing sends none."""
 
-    index: int = attrs.field(validator=between(0, MAX_SURVEY_REQUESTS - 1))
-    node: str = attrs.field(validator=size(NODE_ID_SIZE))
-    response: bytes = attrs.field(validator=at_most(MAX_SURVEY_PAYLOAD))
+    index: int = checked(between(0, MAX_SURVEY_REQUESTS - 1))
+    node: str = checked(size(NODE_ID_SIZE))
+    response: bytes = checked(at_most(MAX_SURVEY_PAYLOAD))

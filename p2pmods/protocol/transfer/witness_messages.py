@@ -9,8 +9,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-import attrs
-
 from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.identity.key import (
     NODE_ID_SIZE,
@@ -21,7 +19,7 @@ from p2pmods.protocol.identity.key import (
     sign,
 )
 from p2pmods.protocol.transfer.messages import GetByHash
-from p2pmods.protocol.wire.codec import at_most, message, part
+from p2pmods.protocol.wire.codec import at_most, checked, message, part
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -42,9 +40,9 @@ class Witness:
     statement without a signer, and signs it when it passes it on.
     """
 
-    node: str = attrs.field(validator=at_most(NODE_ID_SIZE))
-    signer: str = attrs.field(default="", validator=at_most(NODE_ID_SIZE))
-    signature: bytes = attrs.field(default=b"", validator=at_most(SIGNATURE_SIZE))
+    node: str = checked(at_most(NODE_ID_SIZE))
+    signer: str = checked(at_most(NODE_ID_SIZE), default="")
+    signature: bytes = checked(at_most(SIGNATURE_SIZE), default=b"")
 
     def signed(self, key: FileKey, h1: str, private_key: Ed25519PrivateKey) -> Witness:
         """Return the statement with a signature, unless it has one."""
@@ -76,4 +74,4 @@ class GetWitnesses(GetByHash):
 class Witnesses:
     """Response: the statements that the sender makes, or keeps with its copy."""
 
-    witnesses: tuple[Witness, ...] = attrs.field(validator=at_most(MAX_WITNESSES))
+    witnesses: tuple[Witness, ...] = checked(at_most(MAX_WITNESSES))

@@ -1,4 +1,4 @@
-"""Defines and encodes the messages between nodes. Each is an attrs class with a unique number.
+"""Defines and encodes the messages between nodes. Each is a frozen dataclass with a unique number.
 
 A message is a msgpack array of its number followed by its fields, in declaration order. A nested part is an array of
 its fields.
@@ -12,19 +12,30 @@ means the same fields, and adding a field requires a new message number.
 from __future__ import annotations
 
 import math
+from dataclasses import MISSING, dataclass, field, fields, is_dataclass, replace
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, dataclass_transform, get_args, get_origin
+from types import NoneType
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    Protocol,
+    TypeVar,
+    dataclass_transform,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
-import attrs
 import msgpack
-from cattrs import Converter
 
 from p2pmods.base.errors import MalformedData, describe_error
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sized
+    from collections.abc import Callable, Mapping, Sized
 
-    Validator = Callable[[Any, attrs.Attribute[Any], Any], None]
+    Validator = Callable[[str, Any], None]  # It gets a field's name and value.
+    _Reader = Callable[[object], Any]
 
     class _Measured(Sized, Protocol): ...
 
@@ -32,9 +43,9 @@ if TYPE_CHECKING:
 def size(length: int) -> Validator:
     """Return a validator that requires a length of exactly `length`. It accepts None, for optional fields."""
 
-    def check(_: object, attribute: attrs.Attribute[Any], value: _Measured | None) -> None:
+    def check(name: str, value: _Measured | None) -> None:
         if value is not None and len(value) != length:
-            raise ValueError(f"{attribute.name} has length {len(value)}, not {length}")
+            raise ValueError(f"{name} has length {len(value)}, not {length}")
 
     return check
 
@@ -42,24 +53,38 @@ def size(length: int) -> Validator:
 def at_most(length: int) -> Validator:
     """Return a validator that requires a length of at most `length`. It accepts None, for optional fields."""
 
-    def check(_: object, attribute: attrs.Attribute[Any], value: _Measured | None) -> None:
+    def check(name: str, value: _Measured | None) -> None:
         if value is not None and len(value) > length:
-            raise ValueError(f"{attribute.name} has length {len(value)}, more than {length}")
+            raise ValueError(f"{name} has length {len(value)}, more than {length}")
 
     return check
 
 
-def each(max_length: int, check: Validator) -> list[Validator]:
-    """Return validators that allow at most `max_length` elements, and apply `check` to each."""
-    return [at_most(max_length), attrs.validators.deep_iterable(check)]
+def each(max_length: int, check_item: Validator, *, min_length: int = 0) -> Validator:
+    """Return a validator that allows `min_length` to `max_length` elements, and applies `check_item` to each."""
+    check_length = at_most(max_length)
+
+    def check(name: str, value: tuple[object, ...]) -> None:
+        check_length(name, value)
+        if len(value) < min_length:
+            raise ValueError(f"{name} has length {len(value)}, less than {min_length}")
+        for item in value:
+            check_item(name, item)
+
+    return check
+
+
+def optional(check: Validator) -> Validator:
+    """Return a validator that accepts None, and applies `check` to any other value."""
+    return lambda name, value: None if value is None else check(name, value)
 
 
 def between(low: int, high: int) -> Validator:
     """Return a validator that requires `low <= value <= high`. It accepts None, for optional fields."""
 
-    def check(_: object, attribute: attrs.Attribute[Any], value: int | None) -> None:
+    def check(name: str, value: int | None) -> None:
         if value is not None and not low <= value <= high:
-            raise ValueError(f"{attribute.name} is {value}, outside the range {low} to {high}")
+            raise ValueError(f"{name} is {value}, outside the range {low} to {high}")
 
     return check
 
@@ -73,23 +98,57 @@ _SCALARS: Final = frozenset({int, str, bytes, bool, float})
 
 T = TypeVar("T")
 
-_converter = Converter(detailed_validation=False)
 _by_number: dict[int, type] = {}
 _numbers: dict[type, int] = {}
 
 
-@dataclass_transform(frozen_default=True, field_specifiers=(attrs.field,))
+def checked(validator: Validator, *, default: Any = MISSING, is_secret: bool = False) -> Any:
+    """Declare a field whose value must pass `validator`. A secret is left out of `repr`."""
+    return field(default=default, repr=not is_secret, metadata={"validator": validator})
+
+
+@dataclass_transform(frozen_default=True, field_specifiers=(checked,))
 def part(cls: type[T]) -> type[T]:
-    """Declare a structure that can be nested in messages: a frozen class whose fields have types and validators."""
-    return attrs.frozen(cls)
+    """Declare a structure that can be nested in messages: a frozen class whose fields have types and validators.
+
+    Its own `__post_init__`, if it has one, runs after the validators.
+    """
+    check_whole = getattr(cls, "__post_init__", _validate)
+
+    def validate_both(value: object) -> None:
+        _validate(value)
+        check_whole(value)
+
+    cls.__post_init__ = _validate if check_whole is _validate else validate_both  # type: ignore[attr-defined]
+    return dataclass(frozen=True, slots=True)(cls)
 
 
-@dataclass_transform(frozen_default=True, field_specifiers=(attrs.field,))
+def _validate(value: Any) -> None:
+    for name, validator in validators(value.__class__):
+        validator(name, getattr(value, name))
+
+
+@cache
+def validators(cls: Any) -> tuple[tuple[str, Validator], ...]:
+    """Return the name and the validator of each checked field of a message or part."""
+    return tuple((item.name, item.metadata["validator"]) for item in fields(cls) if item.metadata)
+
+
+@cache
+def field_types(cls: Any) -> Mapping[str, Any]:
+    """Return the type of each field of a message or part, in order. Other types have no fields."""
+    if not is_dataclass(cls):
+        return {}
+    hints = get_type_hints(cls)
+    return {item.name: hints[item.name] for item in fields(cls)}
+
+
+@dataclass_transform(frozen_default=True, field_specifiers=(checked,))
 def message(number: int) -> Callable[[type[T]], type[T]]:
     """Return a class decorator that declares the message with this number."""
 
     def register(cls: type[T]) -> type[T]:
-        frozen = attrs.frozen(cls)
+        frozen = part(cls)
         if number in _by_number:
             raise ValueError(f"{_by_number[number].__name__} and {frozen.__name__} both have message number {number}")
         _by_number[number] = frozen
@@ -101,8 +160,7 @@ def message(number: int) -> Callable[[type[T]], type[T]]:
 
 def evolve(value: T, **changes: object) -> T:
     """Return a validated copy of a message or part, with some fields changed."""
-    instance: Any = value  # type checkers cannot tell that the decorators above make attrs classes
-    return attrs.evolve(instance, **changes)  # type: ignore[no-any-return]
+    return replace(value, **changes)  # type: ignore[type-var]
 
 
 def registered() -> dict[int, type]:
@@ -148,19 +206,14 @@ def decode_part(cls: type[T], data: bytes | memoryview, max_size: int = MAX_MESS
 
 def _fields(value: Any) -> list[Any]:
     cls: type = type(value)
-    values = [getattr(value, name) for name in _field_names(cls)]
+    values = [getattr(value, name) for name in field_types(cls)]
     return [item if type(item) in _SCALARS else _plain(item) for item in values]
-
-
-@cache
-def _field_names(cls: Any) -> tuple[str, ...]:
-    return tuple([field.name for field in attrs.fields(cls)])
 
 
 def _plain(value: Any) -> Any:
     if type(value) is tuple:
         return [item if type(item) in _SCALARS else _plain(item) for item in value]
-    return _fields(value) if attrs.has(type(value)) else value
+    return _fields(value) if is_dataclass(value) else value
 
 
 def _unpack(data: bytes | memoryview, max_size: int = MAX_MESSAGE) -> list[Any]:
@@ -176,53 +229,54 @@ def _unpack(data: bytes | memoryview, max_size: int = MAX_MESSAGE) -> list[Any]:
 
 
 def _structure(values: list[Any], cls: type[T]) -> T:
+    kind: type = cls
     try:
-        return _converter.structure(values, cls)
+        result: T = _reader(kind)(values)
     except (TypeError, ValueError) as error:
         raise MalformedData("message", f"{cls.__name__}: {error}") from error
+    return result
 
 
-def _exactly(wanted: type) -> Callable[[object, object], Any]:
-    def structure(value: object, _: object) -> object:
+@cache
+def _reader(kind: Any) -> _Reader:
+    """Return a function that converts an unpacked value to the type `kind`, or raises TypeError or ValueError."""
+    if kind in _SCALARS:
+        return _scalar_reader(kind)
+    arguments = get_args(kind)
+    if get_origin(kind) is tuple and arguments[1:] == (...,):
+        return _tuple_reader(_reader(arguments[0]))
+    if arguments[1:] == (NoneType,):
+        read = _reader(arguments[0])
+        return lambda value: None if value is None else read(value)
+    return _part_reader(kind)
+
+
+def _scalar_reader(wanted: type) -> _Reader:
+    def read(value: object) -> object:
         if type(value) is not wanted:
             raise TypeError(f"expected {wanted.__name__}, got {type(value).__name__}")
         if wanted is float and not math.isfinite(value):  # type: ignore[arg-type]
             raise ValueError("float is not finite")
         return value
 
-    return structure
+    return read
 
 
-def _tuple_hook(kind: Any) -> Callable[[object, object], tuple[Any, ...]]:
-    (inner, _) = get_args(kind)
-    structure_one = _converter.get_structure_hook(inner)
-
-    def structure(value: object, _: object) -> tuple[Any, ...]:
+def _tuple_reader(read_item: _Reader) -> _Reader:
+    def read(value: object) -> tuple[Any, ...]:
         if type(value) is not list:
             raise TypeError(f"expected list, got {type(value).__name__}")
-        return tuple([structure_one(item, inner) for item in value])
+        return tuple([read_item(item) for item in value])
 
-    return structure
-
-
-def _is_tuple(kind: Any) -> bool:
-    origin: Any = get_origin(kind)
-    return origin is tuple
+    return read
 
 
-def _attrs_hook(cls: Any) -> Callable[[object, object], Any]:
-    types = [field.type for field in attrs.fields(attrs.resolve_types(cls))]
-    hooks = [(_converter.get_structure_hook(kind), kind) for kind in types]
+def _part_reader(cls: Any) -> _Reader:
+    readers = [_reader(kind) for kind in field_types(cls).values()]
 
-    def structure(value: object, _: object) -> object:
-        if type(value) is not list or len(value) != len(hooks):
-            raise TypeError(f"expected {len(hooks)} fields for {cls.__name__}")
-        return cls(*[hook(item, kind) for (hook, kind), item in zip(hooks, value, strict=True)])
+    def read(value: object) -> object:
+        if type(value) is not list or len(value) != len(readers):
+            raise TypeError(f"expected {len(readers)} fields for {cls.__name__}")
+        return cls(*[read_field(item) for read_field, item in zip(readers, value, strict=True)])
 
-    return structure
-
-
-for _kind in _SCALARS:
-    _converter.register_structure_hook(_kind, _exactly(_kind))
-_converter.register_structure_hook_factory(attrs.has, _attrs_hook)
-_converter.register_structure_hook_factory(_is_tuple, _tuple_hook)
+    return read

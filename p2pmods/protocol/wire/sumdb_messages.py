@@ -8,14 +8,12 @@ from __future__ import annotations
 
 from typing import Final
 
-import attrs
-
 from p2pmods.base.errors import P2pmodsError
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.sumdb.tile_bundle import MAX_LEVELS
 from p2pmods.go.sumdb.tiles import FULL, Tile
 from p2pmods.go.sumdb.tlog import HASH_SIZE
-from p2pmods.protocol.wire.codec import at_most, between, message, part
+from p2pmods.protocol.wire.codec import at_most, between, checked, message, part
 
 MAX_NAME: Final = 256  # characters in a database's name
 MAX_PATH: Final = 1024  # characters
@@ -30,18 +28,18 @@ MAX_TREE_SIZE: Final = (1 << 63) - 1  # records in a tree
 _number = between(0, MAX_TREE_SIZE)
 
 
-def _check_hashes(_: object, attribute: attrs.Attribute[bytes], value: bytes) -> None:
+def _check_hashes(name: str, value: bytes) -> None:
     if not value or len(value) % HASH_SIZE or len(value) > FULL * HASH_SIZE:
-        raise ValueError(f"{attribute.name} has {len(value)} bytes, expected 1 to {FULL} hashes")
+        raise ValueError(f"{name} has {len(value)} bytes, expected 1 to {FULL} hashes")
 
 
 @part
 class TileHashes:
     """A tile and its contents. Its width is the number of 32-byte hashes."""
 
-    level: int = attrs.field(validator=between(0, MAX_LEVELS - 1))
-    index: int = attrs.field(validator=_number)
-    hashes: bytes = attrs.field(validator=_check_hashes)
+    level: int = checked(between(0, MAX_LEVELS - 1))
+    index: int = checked(_number)
+    hashes: bytes = checked(_check_hashes)
 
     @property
     def tile(self) -> Tile:
@@ -56,13 +54,13 @@ class AskRecord:
     the requester may lack; it has all the tiles above those.
     """
 
-    database: str = attrs.field(validator=at_most(MAX_NAME))
-    path: str = attrs.field(validator=at_most(MAX_PATH))
-    version: str = attrs.field(validator=at_most(MAX_VERSION))
-    size: int = attrs.field(validator=_number)
-    levels: int = attrs.field(validator=between(0, MAX_LEVELS))
+    database: str = checked(at_most(MAX_NAME))
+    path: str = checked(at_most(MAX_PATH))
+    version: str = checked(at_most(MAX_VERSION))
+    size: int = checked(_number)
+    levels: int = checked(between(0, MAX_LEVELS))
 
-    def __attrs_post_init__(self) -> None:
+    def __post_init__(self) -> None:
         try:
             ModuleVersion(self.path, self.version)
         except P2pmodsError as error:
@@ -77,20 +75,20 @@ class AskRecord:
 class RecordBundle:
     """Response: record number `id` with its go.sum lines, the sender's signed tree head, and as many tiles as fit."""
 
-    id: int = attrs.field(validator=_number)
-    text: bytes = attrs.field(validator=at_most(MAX_TEXT))
-    note: bytes = attrs.field(validator=at_most(MAX_NOTE))
-    tiles: tuple[TileHashes, ...] = attrs.field(validator=at_most(MAX_TILES))
+    id: int = checked(_number)
+    text: bytes = checked(at_most(MAX_TEXT))
+    note: bytes = checked(at_most(MAX_NOTE))
+    tiles: tuple[TileHashes, ...] = checked(at_most(MAX_TILES))
 
 
 @message(92)
 class AskTile:
     """Request for the TileBytes of one tile, of exactly this width."""
 
-    database: str = attrs.field(validator=at_most(MAX_NAME))
-    level: int = attrs.field(validator=between(0, MAX_LEVELS - 1))
-    index: int = attrs.field(validator=_number)
-    width: int = attrs.field(validator=between(1, FULL))
+    database: str = checked(at_most(MAX_NAME))
+    level: int = checked(between(0, MAX_LEVELS - 1))
+    index: int = checked(_number)
+    width: int = checked(between(1, FULL))
 
     @property
     def tile(self) -> Tile:
@@ -101,7 +99,7 @@ class AskTile:
 class TileBytes:
     """Response: the hashes of the requested tile."""
 
-    hashes: bytes = attrs.field(validator=_check_hashes)
+    hashes: bytes = checked(_check_hashes)
 
 
 @message(94)
@@ -112,16 +110,16 @@ class AskHead:
     consistent. If it is None, only the signed note is requested.
     """
 
-    database: str = attrs.field(validator=at_most(MAX_NAME))
-    size: int | None = attrs.field(validator=_number)
+    database: str = checked(at_most(MAX_NAME))
+    size: int | None = checked(_number)
 
 
 @message(95)
 class HeadBundle:
     """Response: the sender's signed tree head, and as many of the requested tiles as fit."""
 
-    note: bytes = attrs.field(validator=at_most(MAX_NOTE))
-    tiles: tuple[TileHashes, ...] = attrs.field(validator=at_most(MAX_TILES))
+    note: bytes = checked(at_most(MAX_NOTE))
+    tiles: tuple[TileHashes, ...] = checked(at_most(MAX_TILES))
 
 
 @message(96)

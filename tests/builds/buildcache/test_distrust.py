@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 from types import SimpleNamespace
 
-import attrs
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -15,6 +14,7 @@ from p2pmods.builds.buildcache.teammate_client import BuildCacheClient
 from p2pmods.config.state.build_cache_switch import enable
 from p2pmods.protocol.buildcache import STDLIB, AttestationConflict, CompiledPackage, sign_attestations
 from p2pmods.protocol.identity.key import node_id
+from p2pmods.protocol.wire.codec import evolve
 from tests.builds.buildcache.team import SHARED
 from tests.mesh.private_swarms import join
 from tests.mesh.team.rotation import team_mesh
@@ -30,7 +30,7 @@ def attest(key, compiled=PACKAGE):
 
 async def report(mesh, first, second):
     """Return once `mesh` has handled a report that the nodes with these keys have compiled a package differently."""
-    conflict = AttestationConflict(attest(first), attest(second, attrs.evolve(PACKAGE, output=b"\1" * 32)))
+    conflict = AttestationConflict(attest(first), attest(second, evolve(PACKAGE, output=b"\1" * 32)))
     await mesh.links.handler_for(AttestationConflict)(SimpleNamespace(message=conflict, peer=node_id(first)))
 
 
@@ -87,8 +87,8 @@ async def test_alarm_stops_a_download_that_is_under_way(team, ann, monkeypatch):
     [
         (attest(EVE), True),
         (attest(CY), False),
-        (attrs.evolve(attest(EVE), signature=bytes(64)), False),
-        (attest(EVE, attrs.evolve(PACKAGE, size=2)), False),
+        (evolve(attest(EVE), signature=bytes(64)), False),
+        (attest(EVE, evolve(PACKAGE, size=2)), False),
     ],
     ids=["second signer", "same signer", "invalid signature", "other package"],
 )

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import zlib
 
-import attrs
 import pytest
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -13,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from p2pmods.builds.buildcache.limits import BuildCacheLimits
 from p2pmods.builds.buildcache.server import BuildCacheServer
 from p2pmods.protocol.buildcache import AttestationConflict, pack_attestations, sign_attestations, unpack_attestations
-from p2pmods.protocol.wire.codec import decode
+from p2pmods.protocol.wire.codec import decode, evolve
 from tests.builds.buildcache.team import HIGH, LOW, SHARED, wait_for_go
 from tests.polling import wait_until
 
@@ -182,7 +181,7 @@ async def test_attestations_that_do_not_match_are_ignored(hostile):
         {"module": "example.org/other@v1.0.0"},
         {"variant": bytes(16)},
     ):
-        assert await taken(attrs.evolve(low, **change)) == 0, change
+        assert await taken(evolve(low, **change)) == 0, change
     assert await taken(low, high) == 2
 
 
@@ -202,7 +201,7 @@ async def test_attestation_without_the_providers_valid_signature_is_ignored(host
 
     def wrong_signature(body, _call):
         attestations = unpack_attestations(body)
-        return pack_attestations(attrs.evolve(attestation, signature=bytes(64)) for attestation in attestations)
+        return pack_attestations(evolve(attestation, signature=bytes(64)) for attestation in attestations)
 
     for change in (wrong_signer, wrong_signature):
         assert await hostile.taken(_read_attestations=change) == 0, change.__name__
@@ -213,15 +212,15 @@ async def test_attestation_without_the_providers_valid_signature_is_ignored(host
 async def test_conflict_reports_are_rate_limited_and_invalid_ones_are_ignored(team, ann):
     bob = await team.machine("bob")
     honest = ann.compiled(HIGH.path)
-    other = attrs.evolve(honest, output=hashlib.sha256(b"other").digest())
+    other = evolve(honest, output=hashlib.sha256(b"other").digest())
 
     def attest(compiled):
         return sign_attestations(Ed25519PrivateKey.generate(), [compiled])[0]
 
     invalid = [
         AttestationConflict(attest(honest), attest(honest)),
-        AttestationConflict(attest(honest), attest(attrs.evolve(other, action=bytes(32)))),
-        AttestationConflict(attest(honest), attrs.evolve(attest(other), node=ann.id)),
+        AttestationConflict(attest(honest), attest(evolve(other, action=bytes(32)))),
+        AttestationConflict(attest(honest), evolve(attest(other), node=ann.id)),
     ]
     for report in [*invalid, *(AttestationConflict(attest(honest), attest(other)) for _ in range(10))]:
         await ann.client.node.mesh.links.notify(bob.id, report)

@@ -6,8 +6,6 @@ import hashlib
 from random import Random
 from typing import TYPE_CHECKING, Any, TypeVar
 
-import attrs
-
 from p2pmods.base.errors import MalformedData
 from p2pmods.protocol.directory.actions import Ask, Reply
 from p2pmods.protocol.directory.bans import SHORT_BAN_DURATION, BanList
@@ -16,6 +14,7 @@ from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import Claim, Holding
 from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous, homes
+from p2pmods.protocol.wire.codec import evolve
 from simulations.virtual.directory_cluster import CAN_VERIFY, MODULE, member
 
 if TYPE_CHECKING:
@@ -92,5 +91,4 @@ def of_type(kind: type[T], actions: Iterable[object]) -> list[T]:
 
 def changed(value: T, **fields: object) -> T:
     """Return a copy of a message or part with some fields replaced."""
-    # mypy does not see that @message makes an attrs class.
-    return attrs.evolve(value, **fields)  # type: ignore[misc]
+    return evolve(value, **fields)

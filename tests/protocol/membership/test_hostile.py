@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-import attrs
 import msgpack
 import pytest
 from hypothesis import given, settings
@@ -38,7 +37,7 @@ from p2pmods.protocol.membership.table import (
     MemberTable,
     OfferResult,
 )
-from p2pmods.protocol.wire.codec import MAX_MESSAGE, encode, encode_part
+from p2pmods.protocol.wire.codec import MAX_MESSAGE, encode, encode_part, evolve
 from simulations.virtual.membership_cluster import MembershipCluster
 from tests.protocol.membership.attacker import ATTACKER_ADDRESS, Attacker, key_number, make_record
 
@@ -62,7 +61,7 @@ def bytes_sent(cluster: MembershipCluster) -> int:
 def test_a_forged_record_is_ignored() -> None:
     cluster, attacker = cluster_with_attacker()
     known = cluster["ann"].members()[cluster.id_of("bob")]
-    newer = attrs.evolve(known.record, incarnation=99, flags=0)  # type: ignore[misc]
+    newer = evolve(known.record, incarnation=99, flags=0)
     forged = msgpack.packb([encode_part(newer), bytes(64)])
     flipped = known.raw[:-1] + bytes([known.raw[-1] ^ 1])
     attacker.gossip("ann", forged, flipped, b"", b"\xc0", known.raw[:-1])
@@ -74,9 +73,9 @@ def test_a_forged_record_is_ignored() -> None:
 def test_a_forged_suspicion_is_ignored() -> None:
     cluster, attacker = cluster_with_attacker(distrust_accusations=False)
     honest = attacker.accuse("bob", key=cluster.key("eve"))
-    attacker.gossip("ann", accusations=(attrs.evolve(honest, signature=bytes(64)),))  # type: ignore[misc]
+    attacker.gossip("ann", accusations=(evolve(honest, signature=bytes(64)),))
     kim = public_bytes(cluster.key("kim"))
-    attacker.gossip("ann", accusations=(attrs.evolve(honest, accuser=kim),))  # type: ignore[misc]
+    attacker.gossip("ann", accusations=(evolve(honest, accuser=kim),))
     cluster.run(0.1)
     assert cluster.state(of="bob", at="ann") is MemberState.ALIVE
     assert cluster["ann"].statistics().counters.malformed == 2
@@ -88,7 +87,7 @@ def test_forged_suspicion_is_ignored_among_untrusted_peers() -> None:
     cluster, attacker = cluster_with_attacker()
     honest = attacker.accuse("bob", key=cluster.key("eve"))
     for name in ("ann", "bob"):
-        attacker.gossip(name, accusations=(attrs.evolve(honest, signature=bytes(64)),))  # type: ignore[misc]
+        attacker.gossip(name, accusations=(evolve(honest, signature=bytes(64)),))
     cluster.run(0.1)
     assert [cluster[name].statistics().counters.malformed for name in ("ann", "bob")] == [1, 1]
     assert cluster["bob"].statistics().counters.refutations == 0
@@ -305,7 +304,7 @@ def test_the_gossip_queue_is_bounded_and_drops_the_most_sent() -> None:
 def test_a_record_without_director_flag_or_address_adds_no_member() -> None:
     table = MemberTable(max_per_host=None)
     assert table.offer(make_record(key_number(1), flags=0)) is OfferResult.IGNORED
-    nowhere = attrs.evolve(make_record(key_number(1)).record, endpoints=())  # type: ignore[misc]
+    nowhere = evolve(make_record(key_number(1)).record, endpoints=())
     assert table.offer(sign_record(nowhere, key_number(1))) is OfferResult.IGNORED
     assert len(table) == 0
 
@@ -397,7 +396,7 @@ def test_a_ping_over_a_link_must_name_the_links_peer() -> None:
     ping = Ping(bytes(8), public_bytes(attacker.key), b"", bytes(8), News())
     assert ann.receive_request(cluster.id_of("bob"), ping, now=now) is None
     assert isinstance(ann.receive_request(node_id(attacker.key), ping, now=now), Ack)
-    for_bob = attrs.evolve(ping, target=public_key_from_id(cluster.id_of("bob")))  # type: ignore[misc]
+    for_bob = evolve(ping, target=public_key_from_id(cluster.id_of("bob")))
     assert ann.receive_request(node_id(attacker.key), for_bob, now=now) is None
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import tracemalloc
 from typing import Any
 
-import attrs
 import msgpack
 import pytest
 from hypothesis import given
@@ -16,6 +15,7 @@ from p2pmods.protocol.wire.codec import (
     MAX_MESSAGE,
     at_most,
     between,
+    checked,
     decode,
     decode_as,
     decode_part,
@@ -31,17 +31,17 @@ from p2pmods.protocol.wire.codec import (
 
 @part
 class Place:
-    name: str = attrs.field(validator=at_most(8))
-    port: int = attrs.field(validator=between(1, 65535))
+    name: str = checked(at_most(8))
+    port: int = checked(between(1, 65535))
 
 
 @message(9_001)
 class Everything:
     count: int
-    digest: bytes = attrs.field(validator=size(4))
+    digest: bytes = checked(size(4))
     note: str | None
     places: tuple[Place, ...]
-    numbers: tuple[int, ...] = attrs.field(validator=at_most(3))
+    numbers: tuple[int, ...] = checked(at_most(3))
     flag: bool
     ratio: float
     best: Place | None
