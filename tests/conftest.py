@@ -30,6 +30,7 @@ from p2pmods.mesh.discovery import mdns as mdns_module
 from p2pmods.mesh.discovery import network_watch
 from p2pmods.mesh.team import document_sync
 from p2pmods.mesh.transfer import streaming_gate
+from p2pmods.node.mesh_loader import load_runner
 from p2pmods.proxy.fetch.prefetch import Prefetcher
 from p2pmods.sources.upstream.net import tls
 from p2pmods.sources.upstream.proxy.client import ProxyClient
@@ -367,6 +368,7 @@ def _shuffled_position(item: pytest.Item, seed: int) -> tuple[float, float]:
 def pytest_collection() -> Generator[None, object, object]:
     """Collect the tests as a node imports its modules. The garbage collector would scan them over and over."""
     with fast_imports():
+        load_runner()  # Otherwise the first test with a mesh would pause for it.
         return (yield)
 
 

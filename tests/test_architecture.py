@@ -6,6 +6,8 @@ from __future__ import annotations
 
 import ast
 import re
+import subprocess
+import sys
 from functools import cache
 from graphlib import TopologicalSorter
 from typing import TYPE_CHECKING
@@ -129,6 +131,19 @@ def test_the_node_does_not_import_the_test_fakes() -> None:
         return is_in(imported, "testing") and not is_in(importer, "cli", "testing")
 
     assert find_imports(imports_fakes) == []
+
+
+@pytest.mark.slow
+def test_a_node_without_a_swarm_does_not_import_the_code_that_runs_a_mesh() -> None:
+    """It needs only the messages, limits and saved state. `node/mesh_loader.py` imports the rest."""
+    optional = ", ".join(sorted(name for name in NAMES if is_in(name, "builds")))
+    code = f"import sys, p2pmods.cli.commands.lifecycle.up, {optional}; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    drivers = "node.swarm_runner mesh.mesh mesh.discovery.mdns mesh.search mesh.links.connection"
+    assert {f"p2pmods.{name}" for name in drivers.split()} <= NAMES
+    assert [name for name in loaded if is_in(name, *drivers.split())] == []
+    assert not {"cryptography.x509", "zeroconf", "dns", "httpx", "prometheus_client"}.intersection(loaded)
+    assert sum(is_in(name, "mesh", "protocol") for name in loaded) <= 85
 
 
 def test_nothing_imports_from_a_test_file() -> None:

@@ -30,9 +30,10 @@ from p2pmods.mesh.builders import (
 from p2pmods.mesh.discovery.bind_peer_port import open_sockets
 from p2pmods.mesh.discovery.discovery import as_endpoints
 from p2pmods.mesh.discovery.interfaces import read_local_addresses
+from p2pmods.mesh.discovery.mdns import Mdns
 from p2pmods.mesh.discovery.network_watch import MachineWatch
-from p2pmods.mesh.links.connection import OtherSecret
 from p2pmods.mesh.links.pool import LinkRules, Links
+from p2pmods.mesh.links.unwelcome import OtherSecret
 from p2pmods.mesh.messages import GetRoute
 from p2pmods.mesh.sumdb_peers import SumdbPeers
 from p2pmods.mesh.upload_rate import VPN_RATE, upload_rate
@@ -228,6 +229,10 @@ class Mesh:
     def rediscover(self) -> None:
         """Dial all known addresses again, without waiting for their backoff."""
         self._discovery.retry_all(self.local_addresses)
+
+    def new_mdns(self, tag: str) -> Mdns:
+        """Return an mDNS client for another discovery tag, such as that of a former secret. The caller runs it."""
+        return Mdns(self.node_id, tag, self.context.limits.discovery)
 
     def known_peers(self) -> list[KnownPeer]:
         """Return the members that this node has met and their addresses, newest first."""

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.base.problems import Code
 from p2pmods.config.settings.network_policy import Purpose
-from p2pmods.mesh.links.connection import OtherSecret
+from p2pmods.mesh.links.unwelcome import OtherSecret
 from p2pmods.protocol.membership.table import MemberState
 from p2pmods.store.types import traffic_report
 

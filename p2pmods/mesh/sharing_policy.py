@@ -35,7 +35,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from p2pmods.config.privacy.privacy import Privacy
-    from p2pmods.mesh.links.pool import Trial
+    from p2pmods.mesh.links.pool import Links
+    from p2pmods.mesh.links.unwelcome import Trial
     from p2pmods.store.types import StoredFile
 
 # The only messages that may name a team's private modules.
@@ -66,7 +67,7 @@ class PeerRights:
     is_member: Callable[[str], bool]
     has_departed: Callable[[str], bool]  # whether a node is known to have left or to be revoked
     may_sign: Callable[[str], bool]
-    trial: Trial | None
+    trial: Trial[Links] | None
 
 
 # The access to a swarm that has no administrator.

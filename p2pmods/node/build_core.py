@@ -21,7 +21,7 @@ from p2pmods.go.gocmd.settings import GoSettings, env_file
 from p2pmods.mesh.membership.machine_names import MachineNames
 from p2pmods.mesh.team.roster import has_catalogs
 from p2pmods.node.gonoproxy_guard import GonoproxyGuard
-from p2pmods.node.swarm_runner import MeshParts, NodeKey
+from p2pmods.node.mesh_parts import MeshParts, NodeKey
 from p2pmods.node.swarms import Swarms
 from p2pmods.protocol.identity.key import SEED_SIZE
 from p2pmods.proxy.alarms.raising import Alarms, UnprovenDeliveries

@@ -12,8 +12,8 @@ from p2pmods.builds.buildcache.service import BuildCache
 from p2pmods.builds.projects.git.location import UNKNOWN
 from p2pmods.builds.replication.audience import Audience
 from p2pmods.builds.sessions.build_processes import caches_in_use
+from p2pmods.node.mesh_parts import MeshParts
 from p2pmods.node.own_route import own_route
-from p2pmods.node.swarm_runner import MeshParts
 from p2pmods.protocol.directory.bans import BadDataBans
 from p2pmods.proxy.fetch.peers.client import RelayFetcher
 from p2pmods.proxy.sharing.manifest_signer import ManifestSigner

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.node.control.running_node_commands import NodeCommands
     from p2pmods.node.http_servers import HttpServers
-    from p2pmods.node.swarm_runner import NodeKey
+    from p2pmods.node.mesh_parts import NodeKey
     from p2pmods.node.swarms import Swarms
     from p2pmods.proxy.fetch.fetcher import Fetcher
     from p2pmods.proxy.ingest.prover import Prover

@@ -57,9 +57,9 @@ from p2pmods.mesh.team.administered_teams import AdministeredTeams
 from p2pmods.mesh.team.rotation import ROTATED_REASON, Rotation
 from p2pmods.mesh.team.secret_rotation import announce_leaving
 from p2pmods.node.control.mesh_commands import MeshCommands
-from p2pmods.node.swarm_runner import (
+from p2pmods.node.mesh_loader import load_in_thread, load_runner
+from p2pmods.node.mesh_parts import (
     CUSTOM_SUMDB,
-    SwarmRunner,
     mesh_problem,
     swarm_identity,
 )
@@ -84,7 +84,8 @@ if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.team.administration import Administration
     from p2pmods.mesh.team.report import TeamView
-    from p2pmods.node.swarm_runner import MeshParts
+    from p2pmods.node.mesh_parts import MeshParts
+    from p2pmods.node.swarm_runner import SwarmRunner
     from p2pmods.protocol.identity.records import Endpoint
     from p2pmods.sources.sumdb_client.peer_source import PeerSumdbSource
     from p2pmods.store.index.audit import AuditLog
@@ -501,6 +502,8 @@ class Swarms:
     async def _apply(self, memberships: Memberships, required: SwarmSetting | None = None) -> None:
         """Save `memberships` and update the meshes. Raises UserError."""
         with trio.CancelScope(shield=True):  # finish even if the command disconnects
+            if self._parts() is not None and mesh_problem(self._config, memberships) is None:
+                await load_in_thread()
             await self._save(memberships)
             await self._update_meshes(required)
 
@@ -601,6 +604,7 @@ class Swarms:
 
     def _add_runner(self, swarm: SwarmSetting, parts: MeshParts) -> SwarmRunner:
         """Create the mesh of `swarm`, which the caller must run. Raises UserError."""
+        runner_class = load_runner()
         policy = SharingPolicy(
             parts.sumdb.name,
             self._privacy,
@@ -621,7 +625,7 @@ class Swarms:
                 sockets = old.sockets.duplicate()
             old.stop_listening()
         try:
-            runner = SwarmRunner(config, parts, policy, ports, self._on_new_mesh, self._limits, sockets)
+            runner = runner_class(config, parts, policy, ports, self._on_new_mesh, self._limits, sockets)
         except OSError as error:
             if sockets is not None:
                 sockets.close()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import gc
 import inspect
+import subprocess
 import sys
 from dataclasses import FrozenInstanceError, dataclass, field, replace
 
@@ -14,15 +15,16 @@ from p2pmods.cli.fast_imports import fast_imports
 
 
 def test_everything_is_restored_after_the_block() -> None:
+    thresholds = gc.get_threshold()
     before = dict(vars(dataclasses))
     with fast_imports():
-        assert not gc.isenabled()
+        assert gc.get_threshold() != thresholds
         created = [before]
-    assert gc.isenabled()
+    assert gc.get_threshold() == thresholds
     assert not any(item is created for item in gc.get_objects()), "the objects of the block are frozen"
     with pytest.raises(ImportError), fast_imports():
         raise ImportError
-    assert gc.isenabled()
+    assert gc.get_threshold() == thresholds
     assert vars(dataclasses) == before
 
 
@@ -51,5 +53,29 @@ def test_dataclasses_behave_as_usual(slots: bool) -> None:
         Point(1).x = 2
     with pytest.raises(FrozenInstanceError):
         del Point(1).x
+    with pytest.raises(FrozenInstanceError):
+        Derived(1).x = 2
+    if not slots:
+        with pytest.raises(FrozenInstanceError):
+            Point(1).label = "new"
+        derived = Derived(1)
+        derived.label = "new"
+        assert derived.label == "new"
+        del derived.label
     with pytest.raises(TypeError, match=r"Point.__init__\(\) missing"):
         Point()
+
+
+@pytest.mark.slow
+def test_structlog_loads_asyncio_only_when_it_uses_it() -> None:
+    code = """
+import sys
+from p2pmods.cli.fast_imports import import_structlog
+import_structlog()
+log = sys.modules["structlog"].get_logger()
+log.info("first")
+assert "asyncio" not in sys.modules
+import asyncio
+asyncio.run(log.ainfo("second"))
+"""
+    assert "second" in subprocess.check_output([sys.executable, "-c", code], text=True)

@@ -11,7 +11,7 @@ from p2pmods.base.errors import StoreError
 from p2pmods.mesh.discovery.bind_peer_port import CannotListenForPeers
 from p2pmods.mesh.limits import MeshLimits, SwarmLimits
 from p2pmods.mesh.mesh import Mesh
-from p2pmods.node import swarm_runner
+from p2pmods.node import mesh_parts, swarm_runner
 from p2pmods.protocol.identity.key import format_key, node_id, parse_key
 from tests.mesh.downloads import download
 from tests.polling import wait_until
@@ -64,7 +64,7 @@ async def test_new_key_is_used_even_if_it_cannot_be_saved(
     def full(*_: object) -> None:
         raise StoreError("no space left")
 
-    monkeypatch.setattr(swarm_runner, "replace", full)
+    monkeypatch.setattr(mesh_parts, "replace", full)
     bob = await start_from_image(world, cluster, "bob")
     assert bob.node.mesh is not None
     bob.node.mesh.key_cloned.set()

@@ -20,7 +20,6 @@ from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.mesh import builders
 from p2pmods.mesh.discovery.mdns import Mdns
-from p2pmods.mesh.team import catch_up
 from p2pmods.protocol.replication.messages import GetCatalog
 from p2pmods.sources.sumdb_client.fork_detection import PeerHeadResult
 from p2pmods.sources.sumdb_client.limits import SumdbLimits
@@ -100,7 +99,7 @@ async def test_mdns_stays_off_if_the_setting_says_so(world, monkeypatch, is_on):
 
     monkeypatch.setattr(Mdns, "run", run)
     monkeypatch.setattr(builders, "lookup_srv_peers", no_peers)
-    monkeypatch.setattr(catch_up, "Mdns", lambda *given: catching_up.append(Mdns(*given)) or catching_up[-1])
+    monkeypatch.setattr("p2pmods.mesh.mesh.Mdns", lambda *given: catching_up.append(Mdns(*given)) or catching_up[-1])
     async with world.node(**world.meshed() | {"mdns": is_on}) as node:
         await join(node)
         await rotate(node)

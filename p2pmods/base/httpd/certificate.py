@@ -9,7 +9,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn
 
 import structlog
-from cryptography import x509
 
 from p2pmods.base.errors import UserError, describe_error, printable
 from p2pmods.base.system.file_watch import Reloading
@@ -81,6 +80,8 @@ def format_time(unix_time: float) -> str:
 
 def _load(cert_file: Path, key_file: Path) -> tuple[ssl.SSLContext, float]:
     """Return a server context and the Unix time at which its certificate expires. Raises CertificateError."""
+    from cryptography import x509  # It takes 2 MB, and most nodes do not serve HTTPS.
+
     cert_name, key_name = printable(str(cert_file)), printable(str(key_file))
     try:
         leaf = x509.load_pem_x509_certificates(_read(cert_file, "tls_cert"))[0]

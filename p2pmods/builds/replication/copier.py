@@ -21,7 +21,7 @@ from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.errors import PeerError, SourceError, StoreError, SumdbError, describe_error
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.mesh.all_meshes import directories
-from p2pmods.mesh.transfer.by_hash import requests_for, with_distinct_names
+from p2pmods.mesh.transfer.hash_requests import requests_for, with_distinct_names
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.protocol.directory.replication_queue import QueuedVersion
 from p2pmods.proxy.fetch.request import FetchRequest

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.go.gomod.module import FileKey
-from p2pmods.mesh.transfer.by_hash import requests_for, with_distinct_names
+from p2pmods.mesh.transfer.hash_requests import requests_for, with_distinct_names
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence

@@ -15,7 +15,8 @@ from p2pmods.base.errors import InvalidPath, InvalidVersion
 from p2pmods.go.gomod.paths import check_file_element, check_module_version, check_path
 
 _UPPER: Final = re.compile(r"[A-Z]")
-_ESCAPED: Final = re.compile(r"(?:[^!A-Z\u0080-\U0010ffff]|![a-z])*")
+# The class is ASCII without `!` and the capitals. Negated, it would take milliseconds to compile.
+_ESCAPED: Final = re.compile(r"(?:[\x00-\x20\x22-\x40\x5b-\x7f]|![a-z])*")
 _BANG: Final = re.compile(r"!([a-z])")
 
 

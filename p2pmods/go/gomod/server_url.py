@@ -17,7 +17,7 @@ _URL: Final = re.compile(
     re.DOTALL,
 )
 _USER: Final = re.compile(r"(?:[A-Za-z0-9._:~!$&'()*+,;=@-]|%[0-9A-Fa-f]{2})*")
-_HOST: Final = re.compile(r"(?P<name>\[[^\]]*\]|[A-Za-z0-9._~!$&'()*+,;=\u0080-\U0010ffff-]*)(?::(?P<port>[0-9]*))?")
+_HOST: Final = re.compile(r"(?P<name>\[[^\]]*\]|(?:[A-Za-z0-9._~!$&'()*+,;=-]|[^\0-\x7f])*)(?::(?P<port>[0-9]*))?")
 _BAD_ESCAPE: Final = re.compile(r"%(?![0-9A-Fa-f]{2})")
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
 

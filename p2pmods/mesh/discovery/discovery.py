@@ -22,7 +22,7 @@ from p2pmods.config.values.values import PEER_PORT, TEAM_PORT, Address
 from p2pmods.mesh.discovery.candidates import AddressSource, Candidates, DialAttempt
 from p2pmods.mesh.discovery.known_peers import KnownAddress, KnownPeer, KnownPeers, MemberAddresses, save_or_log
 from p2pmods.mesh.discovery.redial import Redialer, RedialRules
-from p2pmods.mesh.links.connection import OtherSecret
+from p2pmods.mesh.links.unwelcome import OtherSecret
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.sources.upstream.net.dial import interleaved
 

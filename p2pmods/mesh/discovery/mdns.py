@@ -394,6 +394,10 @@ class Mdns:
         self._problem = ""
         self._effort = DiscoveryEffort()
 
+    def set_silent(self, *, listens: bool) -> None:
+        """Announce nothing, and look for other nodes only if `listens`."""
+        self.set_effort(DiscoveryEffort(announces=False, listens=listens))
+
     def set_effort(self, effort: DiscoveryEffort) -> None:
         """Apply a new discovery effort. While `effort.listens` is false, no session runs at all."""
         before, self._effort = self._effort, effort

@@ -16,6 +16,7 @@ from p2pmods.mesh.links.clearance import MessageWithheld, is_cleared
 from p2pmods.mesh.links.dispatch import Dispatcher
 from p2pmods.mesh.links.response import PeerResponse, RetryOnNewLink
 from p2pmods.mesh.links.tls_sockets import SecureSocket, describe_connection_error, peer_node_id
+from p2pmods.mesh.links.unwelcome import OtherSecret
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.events import Broken, Event
 from p2pmods.protocol.wire.mux import Mux
@@ -28,12 +29,6 @@ if TYPE_CHECKING:
 
 _WRITE_SIZE: Final = 64 << 10  # bytes passed to TLS at once; after that, no control frame can overtake them
 _MIN_WAKE_WINDOW: Final = 64 << 10  # bytes of flow-control window that are worth waking a blocked sender for
-
-
-class OtherSecret(str):
-    """The reason for a handshake that failed as it does when the peer has another secret, or is in another swarm."""
-
-    __slots__ = ()
 
 
 class LinkOwner(Protocol):

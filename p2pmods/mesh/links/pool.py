@@ -20,7 +20,7 @@ from p2pmods.base.util.listeners import Listeners
 from p2pmods.mesh.links.adaptive_timeout import LATE_RESPONSE_TIMEOUT, AdaptiveTimeout
 from p2pmods.mesh.links.admission import Admission, LinkTable
 from p2pmods.mesh.links.clearance import names_no_module
-from p2pmods.mesh.links.connection import Link, OtherSecret
+from p2pmods.mesh.links.connection import Link
 from p2pmods.mesh.links.dialer import Dialer
 from p2pmods.mesh.links.response import PeerResponse, RetryOnNewLink
 from p2pmods.mesh.links.statistics import LinksStatistics, PeerStatistics
@@ -33,6 +33,7 @@ from p2pmods.mesh.links.tls_sockets import (
     describe_connection_error,
     tls_contexts,
 )
+from p2pmods.mesh.links.unwelcome import OtherSecret, Trial
 from p2pmods.protocol.identity.key import node_id as id_of_key
 from p2pmods.protocol.identity.swarm import PUBLIC
 from p2pmods.protocol.wire.events import Code
@@ -73,25 +74,12 @@ def _is_former(link: Link) -> bool:
     return link.socket.tls.selected_alpn_protocol() == FORMER_SECRET_ALPN
 
 
-@dataclass(frozen=True, slots=True)
-class Trial:
-    """How a node that is not welcome can prove that it should be.
-
-    If it `may_try`, its link carries only requests of `message_class` while `run` runs, and is closed afterward
-    unless the node has become welcome.
-    """
-
-    may_try: Callable[[str], bool]
-    message_class: type
-    run: Callable[[Links, str], Awaitable[object]]
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LinkRules:
     """What a pool needs to know from the layers above it."""
 
     is_welcome: Callable[[str], bool]  # whether a node may have a link; call `close_unwelcome` when that changes
-    trial: Trial | None
+    trial: Trial[Links] | None
     may_send: Callable[[object], bool]  # whether the peers may see the module paths in a message
     may_dial: Callable[[Endpoint], Awaitable[bool]]  # checks an address that another node supplied
     introduce: Callable[[str], Awaitable[None]]  # has an unreachable node dial this one, or raises PeerError

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.config.state.team_document import read_document
-from p2pmods.mesh.links.pool import Links, Trial
+from p2pmods.mesh.links.unwelcome import Trial
 from p2pmods.mesh.sharing_policy import OPEN_ACCESS, PeerRights
 
 if TYPE_CHECKING:
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from p2pmods.config.state.joined_swarms import PrivateSwarm
     from p2pmods.config.state.team_document import SavedDocument
     from p2pmods.config.values.values import SwarmSetting
+    from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.team.document_sync import DocumentSync
     from p2pmods.mesh.team.rotation import Rotation, Teams

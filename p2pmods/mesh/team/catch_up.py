@@ -22,16 +22,15 @@ import trio
 from p2pmods.base.concurrency.supervision import open_tasks
 from p2pmods.base.errors import PeerError
 from p2pmods.base.problems import Code
-from p2pmods.mesh.discovery.mdns import Mdns
 from p2pmods.mesh.team.secret_rotation import DIAL_TIMEOUT, DIVERGED_REASON, own_addresses, send_secret
 from p2pmods.protocol.membership.messages import CatchUp, NewSecretAck
-from p2pmods.protocol.roles.discovery_effort import DiscoveryEffort
 from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from p2pmods.config.values.values import Address
+    from p2pmods.mesh.discovery.mdns import Mdns
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.team.roster import Roster
@@ -86,8 +85,8 @@ class CatchUpServer:
         """Dial a few of the members that are behind in each round, and listen to mDNS while there are any."""
         while not self._is_retired():  # noqa: ASYNC110 - a mesh has no event for this
             await trio.sleep(0.1)
-        mdns = Mdns(self._mesh.node_id, self._former.discovery_tag, self._mesh.context.limits.discovery)
-        mdns.set_effort(DiscoveryEffort(announces=False, listens=bool(self._behind())))
+        mdns = self._mesh.new_mdns(self._former.discovery_tag)
+        mdns.set_silent(listens=bool(self._behind()))
         addresses = self._mesh.local_addresses
         if self._mesh.has_mdns:
             nursery.start_soon(mdns.run, addresses)
@@ -101,7 +100,7 @@ class CatchUpServer:
                 if (member := self._roster.members.get(node := queue.popleft())) is not None and member.is_behind:
                     self._tasks.start_soon(self._dial, node, member.endpoints)
             await trio.sleep(DIAL_INTERVAL)
-            mdns.set_effort(DiscoveryEffort(announces=False, listens=bool(self._behind())))
+            mdns.set_silent(listens=bool(self._behind()))
             if addresses != self._mesh.local_addresses:
                 mdns.on_network_changed(addresses := self._mesh.local_addresses)
 

@@ -6,7 +6,6 @@ Peers search their store and Go's module cache on request, so the file does not 
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -16,8 +15,6 @@ import trio
 from p2pmods.base.concurrency.race import DEFAULT_HEAD_START, Attempt, NoResult, race
 from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.base.errors import MalformedData, PeerError
-from p2pmods.go.gomod.h1 import h1_digest
-from p2pmods.go.gomod.module import FileKey
 from p2pmods.mesh.links.clearance import ask_about_cleared
 from p2pmods.mesh.messages import FindFor
 from p2pmods.mesh.transfer.piece_client import retry_while_busy
@@ -28,8 +25,9 @@ from p2pmods.protocol.transfer import bitfield
 from p2pmods.protocol.transfer.messages import KINDS, MAX_QUERIED_FILES, FileHead, GetByHash, Have, WhichByHash
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
+    from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.links.response import PeerResponse
     from p2pmods.mesh.membership.bans import PeerBans
     from p2pmods.mesh.search.holders import Holders
@@ -214,25 +212,6 @@ class HashClient:
             return await self._holders.request(node, request, deadline=deadline)
         self._bans.unresponsive.ban(node, now=trio.current_time())
         raise PeerError(node, "timed out")
-
-
-def requests_for(hashes: Mapping[FileKey, str]) -> list[GetByHash]:
-    """Return a request for each file that has a valid `h1:` hash."""
-    return [
-        GetByHash(key.module.path, key.module.version, KINDS.index(key.kind), digest)
-        for key, h1 in hashes.items()
-        if (digest := h1_digest(h1)) is not None
-    ]
-
-
-def with_distinct_names(contents: Iterable[tuple[FileKey, str]]) -> list[dict[FileKey, str]]:
-    """Split names and hashes into arguments for `requests_for`. After a moved tag, one name has several hashes."""
-    batches: defaultdict[int, dict[FileKey, str]] = defaultdict(dict)
-    seen = Counter[FileKey]()
-    for key, h1 in dict.fromkeys(contents):
-        batches[seen[key]][key] = h1
-        seen[key] += 1
-    return list(batches.values())
 
 
 def _discard(response: PeerResponse) -> None:

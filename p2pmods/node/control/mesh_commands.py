@@ -8,7 +8,7 @@ import trio
 
 from p2pmods.base.problems import Code, Problem
 from p2pmods.mesh.report import merged_peer_reports, mesh_report, peer_reports
-from p2pmods.mesh.transfer.by_hash import requests_for
+from p2pmods.mesh.transfer.hash_requests import requests_for
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping

@@ -16,7 +16,7 @@ from p2pmods.mesh.discovery.discovery import AddressSources, Discovery
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, select_addresses
 from p2pmods.mesh.discovery.known_peers import KnownPeer, KnownPeers
 from p2pmods.mesh.discovery.mdns import Hint
-from p2pmods.mesh.links.connection import OtherSecret
+from p2pmods.mesh.links.unwelcome import OtherSecret
 from p2pmods.protocol.identity.records import Endpoint
 from tests.mesh.samples import ANN, BOB, EVE, at, interface, node
 from tests.resolvers import FakeResolver

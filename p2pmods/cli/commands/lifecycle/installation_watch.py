@@ -24,6 +24,7 @@ from p2pmods.cli.client.node_lease import READY_PREFIX, node_command
 from p2pmods.cli.client.settings_and_store import load_settings
 from p2pmods.config.settings.settings import PREFIX
 from p2pmods.config.state.joined_swarms import read_memberships
+from p2pmods.node.mesh_loader import load_runner
 from p2pmods.store.datadir.node_leases import is_leased
 from p2pmods.version import STAMP_FILE
 
@@ -108,3 +109,4 @@ def check_settings_if_trial() -> None:
     """In a trial node, raise UserError if this version rejects the settings of the node that wants to restart."""
     if data := os.environ.pop(_TRIAL_VARIABLE, None):
         read_memberships(load_settings({"data": data}, show_notices=False))
+        load_runner()  # The trial runs no mesh, but must fail if that code is broken.

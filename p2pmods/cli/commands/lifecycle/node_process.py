@@ -15,7 +15,7 @@ import click
 from p2pmods.base.errors import P2pmodsError, UserError, leaf_exceptions
 from p2pmods.base.httpd.inherited import launchd_listeners, listeners_from, refuse_requests, systemd_listeners
 from p2pmods.base.system.memory import use_one_heap
-from p2pmods.cli.fast_imports import fast_imports
+from p2pmods.cli.fast_imports import deferred_dataclass_methods, fast_imports, import_structlog
 from p2pmods.cli.installer.service.activation import START_FAILED_MESSAGE, can_be_held
 from p2pmods.cli.installer.service.heartbeat import Heartbeat, has_supervisor, log_stacks_when_killed
 from p2pmods.cli.installer.service.log_file import ERROR_PREFIX
@@ -74,7 +74,9 @@ def run_node_process(flags: Mapping[str, object], *, with_parent: bool, service_
             log_stacks_when_killed()
             if is_service or (has_supervisor() and not with_parent):
                 until_exit.enter_context(heartbeat)
+            until_ready.enter_context(deferred_dataclass_methods())  # The builders import optional parts.
             with fast_imports():
+                import_structlog()
                 from p2pmods.cli.commands.lifecycle.up import up
 
             status = up(

@@ -25,6 +25,7 @@ from p2pmods.base.logs import configure_logs, may_rewrite_lines
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.files import rename, unlink
 from p2pmods.base.system.memory import GarbageCollector
+from p2pmods.base.system.onefile import standalone_binary
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.node_lease import EXIT_BUSY, READY_PREFIX
 from p2pmods.cli.client.port_holder import describe_listener
@@ -35,6 +36,7 @@ from p2pmods.cli.commands.lifecycle.installation_watch import (
     installed_files,
 )
 from p2pmods.cli.commands.teams.team_plan import is_set_up_or_in_team
+from p2pmods.cli.fast_imports import fast_imports
 from p2pmods.cli.installer.listen_port import Caller, ensure_free_port, follow_service_node, has_default_address
 from p2pmods.cli.installer.service.activation import can_be_held, held_address
 from p2pmods.cli.installer.service.heartbeat import BEAT_INTERVAL
@@ -50,6 +52,8 @@ from p2pmods.config.state.data_directory import NODE_COPY, NODE_FILE
 from p2pmods.config.state.setup_record import read_setup_record
 from p2pmods.config.values.values import Address
 from p2pmods.mesh.discovery.interfaces import InterfaceKind
+from p2pmods.node.mesh_loader import load_runner
+from p2pmods.node.mesh_parts import mesh_problem
 from p2pmods.node.run import run_node
 from p2pmods.store.datadir.node_leases import is_leased
 from p2pmods.version import installed_version
@@ -97,6 +101,10 @@ def up(
     config = _settings_for_sockets(flags, inherited) if inherited else load_settings(flags)
     if is_service:
         follow_service_node(config, [listener.getsockname()[1] for listener in inherited])
+    # The standalone binary reads modules from its own file, which an upgrade may replace before a team is joined.
+    if mesh_problem(config) is None or (config.mesh and standalone_binary() is not None):
+        with fast_imports():
+            load_runner()
     configure_logs(verbose=os.environ.get(LOG_VARIABLE) == "debug")
     sys.setswitchinterval(SWITCH_INTERVAL)
     gc.set_threshold(GC_THRESHOLD)

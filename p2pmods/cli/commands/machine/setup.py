@@ -173,7 +173,7 @@ def node_lines(config: Config, record: SetupRecord) -> list[str]:
 
 def sharing_lines(config: Config) -> list[str]:
     """Describe what peers can see and download, or why peer sharing is off."""
-    from p2pmods.node.swarm_runner import mesh_problem
+    from p2pmods.node.mesh_parts import mesh_problem
 
     problem = mesh_problem(config)
     if problem is not None or config.sumdb is None:

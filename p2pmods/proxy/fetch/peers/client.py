@@ -33,7 +33,7 @@ from p2pmods.base.util.token_bucket import TokenBucket
 from p2pmods.config.values.machine_labels import short_id
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.all_meshes import directories, teams_first
-from p2pmods.mesh.transfer.by_hash import requests_for
+from p2pmods.mesh.transfer.hash_requests import requests_for
 from p2pmods.mesh.transfer.incoming_files import IncomingFile
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.protocol.directory.claimant import FetchFrom
