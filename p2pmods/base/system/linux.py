@@ -57,6 +57,15 @@ class MachineEvents:
         self._resources.close()
 
 
+def last_pid() -> int | None:
+    """Return the ID that Linux last gave to a process or thread, or None if the system does not report it."""
+    if sys.platform == "linux":
+        # /proc/loadavg has it too, but some containers emulate that file.
+        with suppress(OSError, ValueError), open("/proc/sys/kernel/ns_last_pid", "rb", buffering=0) as file:  # noqa: PTH123
+            return int(file.read(32))
+    return None
+
+
 def _check(result: int) -> int:
     """Return the result of a C library call, or raise its error as OSError."""
     if result < 0:

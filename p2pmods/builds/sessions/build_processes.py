@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 import psutil
 import trio
 
+from p2pmods.base.system.linux import last_pid
 from p2pmods.builds.buildcache.eligibility import find_tools, is_stock_toolchain, untrusted_reason
 from p2pmods.builds.buildcache.go_build_query import RECOMPILE_MARKER, compiles
 from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
@@ -39,6 +40,7 @@ _BUILT_PROGRAM: Final = re.compile(r"go-build\d+[/\\]b\d+[/\\]exe[/\\]|[0-9a-f]{
 # file times.
 _CLOCK_ERROR: Final = 2.0
 _MAX_RECENT: Final = 8  # processes that are examined repeatedly, because a shell may become `go` by exec
+_MAX_UNSCANNED: Final = 256  # new process IDs; trying more of them takes longer than listing all processes
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,10 +105,27 @@ class BuildScanner:
         self._inspected: set[tuple[psutil.Process, Path]] = set()
         self._pids_at_recheck: set[int] = set()
         self._recent: list[int] = []
+        self._scanned_until: int | None = None  # `last_pid` before the last scan
+        self._checked_until = 0  # the last ID that a scan or `is_current` has covered
+        self._needs_scan = False
 
     def is_current(self) -> bool:
-        """Return whether no process has started or exited since the last scan. This is quick enough for any task."""
-        return set(psutil.pids()) == self._pids
+        """Return whether a scan would find nothing new. This is quick enough for any task.
+
+        Linux assigns process IDs in order. While no command is known, it is enough to read the names behind the new
+        IDs, however many processes there are.
+        """
+        if self._needs_scan:
+            return False
+        newest = last_pid()
+        if newest is None or self._scanned_until is None or self._inspected:
+            return set(psutil.pids()) == self._pids
+        if not self._checked_until <= newest <= self._scanned_until + _MAX_UNSCANNED:  # The IDs can wrap around.
+            return False
+        if any(map(_is_go_or_tool, range(self._checked_until + 1, newest + 1))):
+            return False
+        self._checked_until = newest
+        return True
 
     def scan(self, *, is_full: bool) -> list[RunningCommand]:
         """Return the commands that have not been reported yet.
@@ -114,6 +133,11 @@ class BuildScanner:
         A full scan reads the name of every process. Otherwise only new processes are examined, and the ancestors of
         new compilers and Git processes, since an old process can become `go` by exec.
         """
+        newest = last_pid()
+        if newest is not None and self._scanned_until is not None:  # New processes may have reused these IDs.
+            self._pids = {pid for pid in self._pids if not self._scanned_until < pid <= newest}
+        self._scanned_until = newest
+        self._checked_until = newest or 0
         pids = set(psutil.pids())
         self._inspected = {(process, program) for process, program in self._inspected if process.pid in pids}
         known = {process.pid for process, _ in self._inspected}  # They may have switched to another toolchain.
@@ -133,6 +157,7 @@ class BuildScanner:
         found = list(filter(None, results))
         self._inspected.update((running.process, running.program) for running in found)
         self._pids = pids - {process.pid for process in stuck}
+        self._needs_scan = bool(stuck)
         self.stuck_since = None
         with suppress(*PROCESS_ERRORS):
             self.stuck_since = min(map(_earliest_start, stuck), default=None)
@@ -149,6 +174,7 @@ class BuildScanner:
         self._pids_at_recheck = pids
         processes = list(_go_processes(self._recent, include_tool_parents=False))
         self._pids -= {process.pid for process in processes}
+        self._needs_scan |= bool(processes)
         return processes
 
     async def has_unwatched_command(self, watched: Collection[Path]) -> bool:
@@ -214,6 +240,13 @@ def _go_processes(pids: list[int], *, include_tool_parents: bool) -> Iterator[ps
                     for parent in psutil.Process(pid).parents()
                     if GO_PROGRAM_NAME.fullmatch(process_name(parent.pid))
                 )
+
+
+def _is_go_or_tool(pid: int) -> bool:
+    with suppress(*PROCESS_ERRORS):
+        name = process_name(pid)
+        return bool(GO_PROGRAM_NAME.fullmatch(name) or _TOOL.fullmatch(name))
+    return False
 
 
 def _may_download(command: GoCommand) -> bool:

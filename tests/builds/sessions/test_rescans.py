@@ -9,6 +9,7 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import psutil
+import pytest
 import trio
 import trio.testing
 
@@ -76,3 +77,55 @@ def test_known_command_is_reported_again_after_a_toolchain_switch(monkeypatch):
         executable.return_value = program
         assert [running.program for running in scanner.scan(is_full=False)] == [program]
         assert scanner.scan(is_full=False) == []
+
+
+@pytest.fixture
+def machine(monkeypatch):
+    """A scanner that has seen the processes in `names`. The newest of them is the last one."""
+    names = {7: "sh", 103: "sh", 100: "sh"}
+    listing = Mock(side_effect=lambda: list(names))
+    monkeypatch.setattr(psutil, "pids", listing)
+    monkeypatch.setattr(psutil, "Process", lambda pid: Mock(pid=pid))
+    monkeypatch.setattr(build_processes, "last_pid", lambda: list(names)[-1])
+    monkeypatch.setattr(build_processes, "process_name", lambda pid: names.get(pid, ""))
+    monkeypatch.setattr(build_processes, "go_executable", lambda _: Path("go"))
+    monkeypatch.setattr(build_processes, "_is_fork", lambda _: False)
+    monkeypatch.setattr(build_processes, "_may_download", lambda _: True)
+    monkeypatch.setattr(build_processes, "_inspect", lambda process, path, _: Mock(process=process, program=path))
+    scanner = BuildScanner({}, HOUR)
+    assert not scanner.is_current()
+    assert scanner.scan(is_full=False) == []
+    listing.reset_mock()
+    return SimpleNamespace(names=names, listing=listing, scanner=scanner)
+
+
+def test_other_programs_do_not_make_the_scanner_list_all_processes(machine):
+    assert machine.scanner.is_current()
+    machine.names[102] = "ls"
+    assert machine.scanner.is_current()
+    assert not machine.listing.called
+    machine.names[104] = "compile"
+    assert not machine.scanner.is_current()
+
+
+@pytest.mark.parametrize("pid", [101, 103, 5, 9000], ids=["next", "reused", "wrapped", "distant"])
+def test_new_command_is_found_whatever_its_process_id(machine, pid):
+    machine.names.pop(pid, None)
+    machine.names[pid] = "go"
+    assert not machine.scanner.is_current()
+    assert [running.process.pid for running in machine.scanner.scan(is_full=False)] == [pid]
+    assert machine.scanner.is_current()
+
+
+def test_recent_process_that_becomes_go_is_found(machine):
+    machine.names[100] = "go"
+    machine.scanner.recheck_recent()
+    assert not machine.scanner.is_current()
+    assert len(machine.scanner.scan(is_full=False)) == 1
+
+
+def test_processes_are_listed_if_the_system_hides_its_last_id(machine, monkeypatch):
+    monkeypatch.setattr(build_processes, "last_pid", lambda: None)
+    assert machine.scanner.is_current()
+    machine.names[101] = "go"
+    assert not machine.scanner.is_current()
