@@ -108,7 +108,8 @@ async def test_fuzzed_requests_do_not_crash_a_node(world: World, tmp_path: Path)
         assert ann.node.mesh is not None
         await wait_until_connected(ann, bob)
         await wait_offered(bob)
-        assert (await download(bob))["zip"] in ("peer", "upstream")
+        # In a slow run, Bob has already replicated the zip from Ann.
+        assert (await download(bob))["zip"] in ("peer", "upstream", "store")
 
 
 async def test_fuzzed_responses_do_not_crash_a_node(world: World, tmp_path: Path) -> None:
