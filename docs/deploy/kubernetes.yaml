@@ -8,6 +8,7 @@ data:
   config.toml: |
     bucket = "s3://example-modules/go"
     disk_limit = "15GB"
+    replicate = "team" # Keep the team's private modules too.
 
     [[deny]]
     module = "github.com/boltdb-go/bolt"
