@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _REQUIRE_CLEAN_LOGS: Final = (
     "shopt -s nullglob; journalctl >/run/journal.txt || exit; "
     "grep -aE 'internal error in |File \".*/p2pmods/.*, line [0-9]+, in ' "
-    "/run/journal.txt /home/*/.local/share/p2pmods/service*.log; [ $? = 1 ]"
+    "/run/journal.txt /home/*/.local/share/p2pmods/service*.log /srv/pods/*/*/*.log; [ $? = 1 ]"
 )
 
 

@@ -17,7 +17,7 @@ CONTAINER_PACKAGES: Final = "ca-certificates git openssh-client passwd python-is
 MACHINE_PACKAGES: Final = (
     "linux-image-cloud-amd64 tiny-initramfs systemd-sysv udev dbus dbus-user-session libpam-systemd polkitd "
     "login sudo openssh-server iproute2 procps curl ufw bubblewrap pipx busybox-static "
-    "docker.io docker-cli docker-buildx docker-compose"
+    "docker.io docker-cli docker-buildx docker-compose containernetworking-plugins"
 )
 CONTAINER_ARCHIVE: Final = "debian.tar"
 _UNUSED_FILES: Final = ("/usr/share/doc/*", "/usr/share/info/*", "/usr/share/locale/*", "/usr/share/man/*")

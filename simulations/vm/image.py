@@ -1,4 +1,4 @@
-"""The guest's disk. It is built in a chroot in three stages, and a stage runs again only if its inputs change."""
+"""The guest's disk. It is built in a chroot in stages, and a stage runs again only if its inputs change."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from simulations.bench.workspace import ROOT
-from simulations.vm import debian
+from simulations.vm import debian, pod_image
 from simulations.vm.host import run
 
 if TYPE_CHECKING:
@@ -44,6 +44,7 @@ class Image:
         self.kernel = self.root / "vmlinuz"
         self.initrd = self.root / "boot/initrd"
         self.checkout = self.root / "srv/new/checkout"
+        self.kubernetes = directory / "kubernetes/bin"
         self.ssh_key = directory / "key"
         self.commit = run("git", "-C", ROOT, "rev-parse", "--short", "HEAD").strip()
 
@@ -54,6 +55,7 @@ class Image:
         stages: dict[Callable[[], None], list[str]] = {
             self._install_debian: [inspect.getsource(debian)],
             self._install_tools: [OLD_COMMIT, run("go", "version"), lock, (_SCRIPTS / "tools.sh").read_text()],
+            self._install_kubernetes: [],
             self._install_product: [self.commit, *files, (_SCRIPTS / "product.sh").read_text()],
         }
         recipe = hashlib.sha256()  # It accumulates, so that a change repeats the later stages too.
@@ -107,11 +109,20 @@ class Image:
         shutil.copyfile(self.directory / debian.CONTAINER_ARCHIVE, self.root / "srv/python.tar")
         self._run_script("tools.sh")
 
+    def _install_kubernetes(self) -> None:
+        """Install Kubernetes next to the disk, and copy the programs of a node into the guest."""
+        packages = ("kubernetes-server=1.34", "kubernetes-node=1.34", "kubernetes-client=1.34", "etcd", "coredns")
+        run("micromamba", "create", "--yes", "--prefix", self.kubernetes.parent, "--channel=conda-forge", *packages)
+        for program in ("kubelet", "kube-proxy"):
+            shutil.copy(self.kubernetes / program, self.root / "srv")
+
     def _install_product(self) -> None:
         """Install the commit under test and the configuration files, and write the disk."""
         self._build_wheel("new", "HEAD")
         run("cp", "--recursive", "--remove-destination", f"{_FILES}/.", self.root)
         self._run_script("product.sh")
+        dockerfile = (self.checkout / "docs/deploy/Dockerfile").read_text()
+        (self.root / "srv/pod.tar").write_bytes(pod_image.image_archive(dockerfile))
         self.disk.unlink(missing_ok=True)
         run("mke2fs", "-t", "ext4", "-O", "^has_journal,^metadata_csum", "-d", self.root, self.disk, "20G")
 

@@ -46,6 +46,7 @@ class Office:
     `join_outputs` has what `p2pmods join` printed for each member.
     """
 
+    image: Image
     lab: Lab
     guest: Guest
     teammate: Workstation
@@ -124,4 +125,4 @@ def open_office(image: Image, report: Report) -> Iterator[Office]:
 
         guest = stack.enter_context(running_guest(image, lab.router, work, environ, report))
         guest.wait_for_boot()
-        yield Office(lab, guest, teammate, upstream, report, invite[1])
+        yield Office(image, lab, guest, teammate, upstream, report, invite[1])

@@ -31,8 +31,9 @@ class Upstream:
 
     def __init__(self) -> None:
         self._log = ForkableLog()
+        self._log_lock = threading.Lock()  # Checks publish modules while the server responds.
         self._numbers = itertools.count(1)
-        self.proxy = FakeUpstream(sumdb=self._log.respond)
+        self.proxy = FakeUpstream(sumdb=self._respond_from_log)
         self.url = UPSTREAM_URL
         self.gosumdb = self._log.verifier_key
 
@@ -42,13 +43,18 @@ class Upstream:
         mod = go_mod(module.path)
         data = make_module_zip(module, {"go.mod": mod, "code.go": b"package code\n"})
         h1 = check_module_zip(module, len(data), lambda offset, length: data[offset : offset + length]).h1
-        self._log.add(module, h1, hash_go_mod(mod))
+        with self._log_lock:
+            self._log.add(module, h1, hash_go_mod(mod))
         self.proxy.add(module, data, mod=mod)
         return module
 
     def requests_about(self, text: str) -> list[str]:
         """Return the requested paths that contain `text`, including those of the checksum database."""
         return [request.path for request in self.proxy.log if text in request.path]
+
+    def _respond_from_log(self, path: str) -> tuple[int, bytes]:
+        with self._log_lock:
+            return self._log.respond(path)
 
 
 @contextmanager

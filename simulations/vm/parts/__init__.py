@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from simulations.vm.parts import alone, clients, containers, frozen, server, service
+from simulations.vm.parts import alone, clients, containers, frozen, kubernetes, server, service
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,4 +32,5 @@ PARTS: Final[dict[str, Callable[[Office], None]]] = {
     "upgrade": service.upgrade,
     "server": server.server,
     "compose": server.compose,
+    "kubernetes": kubernetes.kubernetes,  # It stops Docker and all teammates, so it comes last.
 }

@@ -9,3 +9,12 @@ rm -rf /srv/eva-new
 runuser -u eva -- pipx install --force --pip-args=--no-deps "$wheel"
 mv $venv /srv/eva-new
 cp --archive /srv/eva-old $venv
+
+# The files of the image for Kubernetes. See pod_image.py.
+rm -rf /srv/pod
+mkdir /srv/pod
+tar --extract --file /srv/python.tar --directory /srv/pod --exclude ./srv/wheels
+cp --archive --link /usr/local/go /srv/pod/usr/local
+cp "$wheel" /srv/pod/srv
+chroot /srv/pod /opt/p2pmods/bin/pip install --no-deps "/srv/${wheel##*/}"
+chroot /srv/pod sh -c "$(grep --only-matching 'useradd .*' /srv/new/checkout/docs/deploy/Dockerfile)"
