@@ -18,9 +18,10 @@ import click
 from p2pmods.base.errors import UsageError, UserError, printable, problem_of
 from p2pmods.base.problems import HINT, Problem
 from p2pmods.base.suggested_commands import suggest
-from p2pmods.cli.client.control_api import NodeRefused, RunningNode
+from p2pmods.cli.client.control_api import NodeRefused, RunningNode, find_node
 from p2pmods.cli.client.node_or_disk import NodeTooOld, connect_to_node
 from p2pmods.cli.client.settings_and_store import data_directory, load_settings
+from p2pmods.cli.client.version_check import other_running_version
 from p2pmods.cli.commands.teams import team
 from p2pmods.cli.commands.teams.team_plan import exposure_lines, require_valid_ticket, team_to_create, team_to_join
 from p2pmods.cli.installer.apply import apply
@@ -29,6 +30,7 @@ from p2pmods.cli.installer.go.goprivate import describe_private_edits, override_
 from p2pmods.cli.installer.go.goproxy import redacted_command
 from p2pmods.cli.installer.plan import Difference, observe, plan_go
 from p2pmods.cli.installer.service.activation import start_hint
+from p2pmods.cli.installer.service.lifecycle import installed_settings_for, restart_service
 from p2pmods.cli.installer.wanted import Goal
 from p2pmods.cli.options import data_option, json_option, patterns_option, print_group_help, with_default
 from p2pmods.cli.report.mesh import NOT_RUNNING, PUBLIC
@@ -51,6 +53,7 @@ from p2pmods.go.gocmd.run_go import find_go
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.team_health import access_problem
+from p2pmods.store.datadir.node_leases import is_leased
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -285,6 +288,7 @@ def _join_public(directory: Path) -> None:
     if _is_member(directory, PUBLIC):
         echo("This node is already in the public swarm.")
         return
+    _restart_if_outdated_and_alone(directory)
     with connect_to_node(directory) as node:
         try:
             response = node.post("swarms", {"name": PUBLIC})
@@ -364,7 +368,16 @@ class _JoinResult:
     notes: list[str]
 
 
+def _restart_if_outdated_and_alone(directory: Path) -> None:
+    """Restart the service after an upgrade if its node is in no swarm, as it can no longer load the mesh's code."""
+    if other_running_version(directory) is None or find_node(directory) is None or _swarm_reports(directory):
+        return
+    if (settings := installed_settings_for(directory)) is not None and not is_leased(directory):
+        restart_service(settings)
+
+
 def _join(directory: Path, swarm: PrivateSwarm) -> _JoinResult:
+    _restart_if_outdated_and_alone(directory)
     with connect_to_node(directory) as node:
         if swarm.patterns and "patterns" not in node.get("swarms"):
             raise NodeTooOld

@@ -35,3 +35,16 @@ async def test_the_command_in_the_manual_is_the_one_that_doctor_suggests(machine
     assert result.status == 0
     assert "older" not in result.err
     assert json.loads(node_file.read_text())["version"] == __version__
+
+
+async def test_an_outdated_node_is_restarted_only_for_its_first_swarm(machine: Any) -> None:
+    ann = machine()
+    await ann.set_up("on")
+    node_file = ann.data / "node.json"
+    outdated = "0.1.20261231155429+ga8b44ade00"
+    for team in ("first", "second"):
+        node_file.write_text(json.dumps(json.loads(node_file.read_text()) | {"version": outdated}))
+        before = json.loads(node_file.read_text())["token"]
+        assert (await ann.run("swarm", "create", team)).status == 0
+        has_restarted = json.loads(node_file.read_text())["token"] != before
+        assert has_restarted is (team == "first")
