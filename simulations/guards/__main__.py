@@ -86,7 +86,7 @@ def main() -> int:
     if not breaks:
         parser.error("no break has such a name")
 
-    intact = run_tests(_ROOT, "-n0", *dict.fromkeys(broken.test for broken in breaks))
+    intact = run_tests(_ROOT, f"-n{options.jobs}", *dict.fromkeys(broken.test for broken in breaks))
     if intact.returncode != pytest.ExitCode.OK:
         print(intact.stdout, intact.stderr, "The tests must pass before anything is broken.", sep="\n")
         return 1
