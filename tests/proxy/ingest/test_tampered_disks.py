@@ -96,7 +96,7 @@ async def test_malware_is_not_imported(world, drive):
     async with world.node() as node:
         assert (await node.file(WIDGET, "zip")).status_code == 403
     async with world.node(offline=True) as node:
-        assert await import_files(node, drive, "mod", "zip") == ["refused", "refused"]
+        assert await import_files(node, drive, "info", "mod", "zip") == ["refused"] * 3
     assert pinned_files(world) == []
 
 

@@ -256,13 +256,14 @@ async def test_private_module_is_imported_if_a_trusted_signer_signed_it(
     zip_line, mod_line = sandbox.sums[GREET].splitlines()
     teammate, unknown_signer = Ed25519PrivateKey.generate(), Ed25519PrivateKey.generate()
     trusting = {**private, "P2PMODS_SIGNERS": node_id(teammate)}
-    for key, expected in (
-        (unknown_signer, "Imported 0 modules (0 B).\nImported without verification"),
-        (teammate, "Imported 1 module"),
+    for key, settings, expected in (
+        (unknown_signer, private, "Imported 0 modules (0 B).\nImported without verification"),
+        (unknown_signer, trusting, "Imported 0 modules (0 B).\nImported without verification"),
+        (teammate, trusting, "Imported 1 module"),
     ):
         signed = sign_manifest(Manifest(GREET, mod_line.split()[2], zip_line.split()[2]), key)
         (drive / manifest_name(GREET)).write_bytes(signed.note)
-        imported = await other_machine.run("import", drive, "--offline", **trusting)
+        imported = await other_machine.run("import", drive, "--offline", **settings)
         assert imported.out.startswith(expected), imported
     why = json.loads((await other_machine.run("why", str(GREET), "--json")).out)
     assert {"kind": "signed", "signers": [node_id(teammate)]} in why["files"][2]["evidence"]
