@@ -144,7 +144,7 @@ CASES: Final = {
     "quiet": replace(_LOAD, until_quiet=True),
     "quiet-team": replace(_LOAD, teammate=Teammate.IDLE, until_quiet=True),
     "large-graph": Case(_LARGE_GRAPH, (Step("go list -deps ."),), 20, has_team=False, until_quiet=True),
-    "firewall": Case(_SMALL, (Step(f"go get {_COBRA}", Allowance(1.15, 0.3)),), 20, blocked_host="github.com"),
+    "firewall": Case(_SMALL, (Step(f"go get {_COBRA}/doc", Allowance(1.15, 0.3)),), 20, blocked_host="github.com"),
     "rate-limit": Case(
         _CADDY,
         (Step(f"go get {_MUX}", _ONE_SECOND, is_in_empty_module=True),),
