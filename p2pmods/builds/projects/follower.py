@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.builds.projects.known.registry import KnownProject, Projects
     from p2pmods.builds.projects.limits import ProjectLimits
+    from p2pmods.builds.projects.repository_needs import CommitNeeds
     from p2pmods.builds.projects.requirements.working_tree import Parsed, WorkingTree
     from p2pmods.go.gocmd.toolchain_selection import LocalGo
 
@@ -95,9 +96,16 @@ class _Followed:
     state: object
     tree: list[_Watch]
     checkout: Checkout | None
+    modules: Sequence[Path]
     parsed: list[Parsed]
     results: list[object]
     commits: list[_Watch] | None = None
+
+    def has_other_hints(self, project: KnownProject) -> bool:
+        """Return whether a script has changed the project's privacy hints. This may block indefinitely."""
+        if self.checkout is None:
+            return False
+        return read_hints(self.checkout.root, self.modules, self.checkout.location) != project.hints
 
 
 class _GitTree(NamedTuple):
@@ -233,11 +241,7 @@ class Follower:
             elif not self._is_current(project, followed, has_changed):
                 changed.add(directory)
             elif any(map(has_changed, followed.commits or ())):
-                if _has_other_hints(project, followed.checkout):  # They must be known before the new commits are.
-                    followed.state = None
-                    changed.add(directory)
-                else:
-                    followed.commits = None
+                followed.commits = None
             if directory not in changed:
                 unchecked.discard(directory)
 
@@ -330,7 +334,7 @@ class Follower:
         watches = [watch, *(item.watch for item in git_trees)]
         earlier = self._followed.get(directory)
         results = earlier.results if earlier and tree.exists else []
-        self._followed[directory] = _Followed(state, watches, checkout, tree.parsed, results)
+        self._followed[directory] = _Followed(state, watches, checkout, tree.modules, tree.parsed, results)
 
     async def _read_repositories(self, wait_turn: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint) -> None:
         async with self._reading_repositories:
@@ -357,9 +361,10 @@ class Follower:
         projects.sort(key=lambda item: item[0].real_path)  # The projects of a batch should share their working tree.
         for start in range(0, len(projects), BATCH_SIZE):
             batch = projects[start : start + BATCH_SIZE]
-            outcomes = await reading.update(batch)
+            needs = await reading.read(batch)
+            await trio.to_thread.run_sync(self._record_commits, needs)
             for project, checkout in batch:
-                problems, results = outcomes.get(project.directory, ([], []))
+                problems, results = needs[project.directory].outcome if project.directory in needs else ([], [])
                 watches = list(map(watch_of, checkout.modules))
                 if problems:
                     log.debug("failed to read a project", directory=project.directory, reason=str(problems[0]))
@@ -367,6 +372,27 @@ class Follower:
                 followed[project.directory].results = results
                 followed[project.directory].commits = watches
             await wait_turn()
+
+    def _record_commits(self, needs: Mapping[str, CommitNeeds]) -> None:
+        """Record what each project's commits need, after updating its privacy hints. Blocks, but not indefinitely.
+
+        Scripts are too numerous to be polled. They are checked after the commits have been read, because an earlier
+        check would miss a pattern that the user adds just before a fetch, and the keeper would leak the private path.
+        """
+        projects = {project.directory: project for project in self._projects.all()}
+        shared = _Pass(self.environ, self._find_go)
+        update_commits = self._reader.excused(self._projects.update_commits)
+
+        def record(directory: str) -> None:
+            project, followed = projects.get(directory), self._followed.get(directory)
+            if project is None or followed is None:
+                return
+            if followed.has_other_hints(project):
+                self._read_tree(project, shared)
+            found = needs[directory]
+            update_commits(directory, found.fetched, found.rest, found.committed)
+
+        self._reader.visit_all(needs, record)
 
 
 @contextmanager
@@ -378,14 +404,6 @@ def _holding(lock: threading.Lock, timeout: float | None) -> Iterator[bool]:
     finally:
         if is_held:
             lock.release()
-
-
-def _has_other_hints(project: KnownProject, checkout: Checkout | None) -> bool:
-    """Return whether a script has changed the project's hints. Scripts are too numerous to be polled. Blocks."""
-    if checkout is None:
-        return False
-    modules = [module for directories in checkout.modules.values() for module in directories]
-    return read_hints(checkout.root, modules, checkout.location) != project.hints
 
 
 def _checkout(project: KnownProject, tree: WorkingTree, shared: _Pass) -> Checkout:

@@ -128,6 +128,15 @@ class Outcome(NamedTuple):
     results: list[object]
 
 
+class CommitNeeds(NamedTuple):
+    """What a project needs because of its repositories, and the `outcome` of reading them."""
+
+    fetched: tuple[Need, ...]
+    rest: tuple[Need, ...]
+    committed: Committed
+    outcome: Outcome
+
+
 @dataclass(frozen=True)
 class _BatchReader(CommitReader):
     """Reads the files of a batch of projects, which are in `directories`, with one command for each commit."""
@@ -179,8 +188,8 @@ class Round:
         self._pinned: dict[object, tuple[Need, ...]] = {}
         self._rests: dict[object, tuple[_Rest, list[_Tracked]]] = {}
 
-    async def update(self, batch: Sequence[tuple[KnownProject, Checkout]]) -> dict[str, Outcome]:
-        """Update the `fetched` and `rest` needs of some projects. If a commit cannot be read, earlier needs stay."""
+    async def read(self, batch: Sequence[tuple[KnownProject, Checkout]]) -> dict[str, CommitNeeds]:
+        """Return the needs of some projects by directory. If a commit cannot be read, earlier needs stay."""
         directories: dict[Repository, set[str]] = defaultdict(set)
         for _, checkout in batch:
             for tree in checkout.modules:
@@ -190,15 +199,15 @@ class Round:
         readers = {
             tree: _BatchReader(tree, self._environ, timeout, frozenset(names)) for tree, names in directories.items()
         }
-        outcomes = {}
+        needs = {}
         for project, checkout in batch:
             with error_boundary("reading a project"):
-                outcomes[project.directory] = await self._update(project, checkout, readers)
-        return outcomes
+                needs[project.directory] = await self._read_project(project, checkout, readers)
+        return needs
 
-    async def _update(
+    async def _read_project(
         self, project: KnownProject, checkout: Checkout, readers: Mapping[Repository, _BatchReader]
-    ) -> Outcome:
+    ) -> CommitNeeds:
         outcome = Outcome([], [])
         fetched: list[tuple[Need, ...]] = []
         incoming: list[tuple[Need, ...]] = []
@@ -235,14 +244,12 @@ class Round:
             go_lines |= project.committed.go_lines
             location = location.after(project.committed.location)
             paths = {**project.committed.modules, **paths}
-        await trio.to_thread.run_sync(
-            self._projects.update_commits,
-            project.directory,
+        return CommitNeeds(
             _union(fetched)[:MAX_NEEDS],
             _union(rests)[:MAX_REST],
             Committed(location, paths, frozenset(go_lines), _union(incoming)[:MAX_NEEDS], _union(old)),
+            outcome,
         )
-        return outcome
 
     def _worktrees(self, name: str) -> Iterable[tuple[Checkout, Repository]]:
         return ((item, tree) for item in self._checkouts for tree in item.modules if item.name_of(tree) == name)

@@ -8,6 +8,8 @@ import shutil
 import pytest
 import trio
 
+from p2pmods.builds.projects.follower import Follower
+from p2pmods.builds.projects.git.commits import CommitReader
 from p2pmods.builds.projects.limits import SessionLimits
 from p2pmods.builds.sessions.go_sessions import GoSessions
 from p2pmods.cli.client.stopped_node import StoppedNode
@@ -197,16 +199,32 @@ async def test_upgrade_releases_the_paths_that_only_a_missing_license_withheld(w
 
 
 @pytest.mark.posix("the test runs Git in a shell")
-async def test_pattern_that_a_makefile_gains_applies_to_the_next_commit(world, cluster):
+@pytest.mark.parametrize("is_reading", [False, True], ids=["between reads", "during a read"])
+async def test_pattern_that_a_makefile_gains_applies_to_the_next_commit(world, cluster, monkeypatch, is_reading):
     node, _ = await start_warm(world, cluster, {})
     commit = "git add . && git -c user.name=Ann -c user.email=ann@corp.example commit -qm change"
     origin = write_files(world.directory / "origin", project_files(world, world.publish()))
     await trio.run_process(["sh", "-ec", f"git init -q && {commit} && git clone -q . ../shop"], cwd=origin)
     shop = await add_project(world, node, WIDGET, action="use")
     await wait_until(lambda: node.node.commands.projects.projects.stamps.get(str(shop)))
-    write_files(shop, {"Makefile": "export GOPRIVATE = corp.example"})
-    write_files(origin, project_files(world, SECRET, GADGET, WELL_KNOWN))
-    await trio.run_process(["sh", "-ec", f"{commit} && git -C ../shop fetch -q"], cwd=origin)
+    read_refs = CommitReader.refs
+
+    async def edit_and_fetch():
+        write_files(shop, {"Makefile": "export GOPRIVATE = corp.example"})
+        write_files(origin, project_files(world, SECRET, GADGET, WELL_KNOWN))
+        await trio.run_process(["sh", "-ec", f"{commit} && git -C ../shop fetch -q"], cwd=origin)
+
+    async def read_refs_late(reader):
+        monkeypatch.setattr(CommitReader, "refs", read_refs)
+        monkeypatch.setattr(Follower, "check_trees", lambda *_: set())  # The next poll could beat the keeper.
+        await edit_and_fetch()
+        return await read_refs(reader)
+
+    if is_reading:
+        monkeypatch.setattr(CommitReader, "refs", read_refs_late)
+        await trio.run_process(["git", "fetch", "-q"], cwd=shop)
+    else:
+        await edit_and_fetch()
     assert await heard(world, node) == {GADGET}
 
 
