@@ -207,7 +207,7 @@ async def test_pattern_that_a_makefile_gains_applies_to_the_next_commit(world, c
     await trio.run_process(["sh", "-ec", f"git init -q && {commit} && git clone -q . ../shop"], cwd=origin)
     shop = await add_project(world, node, WIDGET, action="use")
     await wait_until(lambda: node.node.commands.projects.projects.stamps.get(str(shop)))
-    read_refs = CommitReader.refs
+    read_refs, has_fetched = CommitReader.refs, trio.Event()
 
     async def edit_and_fetch():
         write_files(shop, {"Makefile": "export GOPRIVATE = corp.example"})
@@ -217,12 +217,14 @@ async def test_pattern_that_a_makefile_gains_applies_to_the_next_commit(world, c
     async def read_refs_late(reader):
         monkeypatch.setattr(CommitReader, "refs", read_refs)
         monkeypatch.setattr(Follower, "check_trees", lambda *_: set())  # The next poll could beat the keeper.
+        await has_fetched.wait()  # Two fetches at once would compete for the ref.
         await edit_and_fetch()
         return await read_refs(reader)
 
     if is_reading:
         monkeypatch.setattr(CommitReader, "refs", read_refs_late)
         await trio.run_process(["git", "fetch", "-q"], cwd=shop)
+        has_fetched.set()
     else:
         await edit_and_fetch()
     assert await heard(world, node) == {GADGET}
