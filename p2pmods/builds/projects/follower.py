@@ -241,7 +241,11 @@ class Follower:
             elif not self._is_current(project, followed, has_changed):
                 changed.add(directory)
             elif any(map(has_changed, followed.commits or ())):
-                followed.commits = None
+                if followed.has_other_hints(project):  # They also apply to the repository's other projects.
+                    followed.state = None
+                    changed.add(directory)
+                else:
+                    followed.commits = None
             if directory not in changed:
                 unchecked.discard(directory)
 
@@ -362,7 +366,7 @@ class Follower:
         for start in range(0, len(projects), BATCH_SIZE):
             batch = projects[start : start + BATCH_SIZE]
             needs = await reading.read(batch)
-            await trio.to_thread.run_sync(self._record_commits, needs)
+            stuck = await trio.to_thread.run_sync(self._record_commits, needs)
             for project, checkout in batch:
                 problems, results = needs[project.directory].outcome if project.directory in needs else ([], [])
                 watches = list(map(watch_of, checkout.modules))
@@ -370,29 +374,33 @@ class Follower:
                     log.debug("failed to read a project", directory=project.directory, reason=str(problems[0]))
                     watches.append(_Watch((), started, time.monotonic() + self._limits.reread_interval))
                 followed[project.directory].results = results
-                followed[project.directory].commits = watches
+                followed[project.directory].commits = None if project.directory in stuck else watches
             await wait_turn()
 
-    def _record_commits(self, needs: Mapping[str, CommitNeeds]) -> None:
-        """Record what each project's commits need, after updating its privacy hints. Blocks, but not indefinitely.
+    def _record_commits(self, needs: Mapping[str, CommitNeeds]) -> set[str]:
+        """Update the privacy hints of these projects, then record what their commits need. Return the stuck ones.
 
         Scripts are too numerous to be polled. They are checked after the commits have been read, because an earlier
         check would miss a pattern that the user adds just before a fetch, and the keeper would leak the private path.
+        Blocks, but not indefinitely.
         """
         projects = {project.directory: project for project in self._projects.all()}
         shared = _Pass(self.environ, self._find_go)
-        update_commits = self._reader.excused(self._projects.update_commits)
+        checked: list[str] = []
 
-        def record(directory: str) -> None:
+        def check(directory: str) -> None:
             project, followed = projects.get(directory), self._followed.get(directory)
             if project is None or followed is None:
                 return
             if followed.has_other_hints(project):
                 self._read_tree(project, shared)
-            found = needs[directory]
-            update_commits(directory, found.fetched, found.rest, found.committed)
+            checked.append(directory)
 
-        self._reader.visit_all(needs, record)
+        stuck = self._reader.visit_all(needs, check)
+        for directory in checked.copy():
+            found = needs[directory]
+            self._projects.update_commits(directory, found.fetched, found.rest, found.committed)
+        return stuck
 
 
 @contextmanager

@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from p2pmods.builds.projects import follower
+from p2pmods.builds.projects.git.commits import CommitReader
 from p2pmods.builds.projects.known.registry import BuildSettings, Projects
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.projects.requirements.needs import Needs, needs_of, reported_needs
@@ -215,3 +216,72 @@ async def test_a_command_records_the_same_needs_as_the_follower(desk, files):
     assert await desk.versions("listed") == [1]
     [followed] = desk.projects.all()
     assert reported_needs(str(desk.clone), None, GoSum({}), []) == (followed.listed, followed.build)
+
+
+async def start_two_projects(desk, monkeypatch):
+    monkeypatch.setattr(follower, "_TIME_RESOLUTION", 0)  # Otherwise new files are read again in any case.
+    desk.start(module(1, prefix="a/") | module(1, prefix="b/"), project="a")
+    desk.projects.use(str(desk.clone / "b"), BuildSettings())
+    await desk.follower.check()
+    await desk.follower.check()
+
+
+def scripted(desk):
+    return {pattern for project in desk.projects.all() for pattern in project.hints.scripted}
+
+
+async def test_pulled_pattern_of_one_project_is_read_with_the_pulled_needs_of_another(desk, monkeypatch):
+    await start_two_projects(desk, monkeypatch)
+    desk.commit(module(2, prefix="a/") | {"b/Makefile": "export GOPRIVATE = example.org"})
+    git(desk.clone, "pull", "-q")
+    await trio.to_thread.run_sync(desk.follower.check_trees)
+    assert scripted(desk) == {"example.org"}
+
+
+@pytest.mark.parametrize("is_reading", [False, True], ids=["between reads", "during a read"])
+async def test_pattern_of_one_project_is_known_before_another_records_the_commit(desk, monkeypatch, is_reading):
+    await start_two_projects(desk, monkeypatch)
+    read_refs, update_commits, known = CommitReader.refs, desk.projects.update_commits, []
+
+    def edit_and_fetch():
+        write_files(desk.clone, {"b/Makefile": "export GOPRIVATE = example.org"})
+        desk.push_and_fetch(module(3, prefix="b/"))
+
+    async def read_refs_late(reader):
+        edit_and_fetch()
+        return await read_refs(reader)
+
+    def record(directory, fetched, rest, committed):
+        if any("v1.3.0" in need.name for need in rest):
+            known.append(scripted(desk))
+        update_commits(directory, fetched, rest, committed)
+
+    monkeypatch.setattr(desk.projects, "update_commits", record)
+    if is_reading:
+        desk.push_and_fetch(module(2, prefix="b/"))
+        monkeypatch.setattr(CommitReader, "refs", read_refs_late)
+    else:
+        edit_and_fetch()
+    await desk.follower.check()
+    assert known == 2 * [{"example.org"}]
+
+
+async def test_commit_is_recorded_after_a_stuck_script_recovers(desk, monkeypatch):
+    await start_two_projects(desk, monkeypatch)
+    release, read_refs, read_hints = threading.Event(), CommitReader.refs, follower.read_hints
+
+    async def read_refs_and_block(reader):
+        monkeypatch.setattr(follower, "read_hints", lambda *arguments: release.wait() and read_hints(*arguments))
+        return await read_refs(reader)
+
+    async def has_recovered():
+        await trio.sleep(0.1)  # A poll that finds the directory stuck would read everything again.
+        return await desk.versions() == [2]
+
+    monkeypatch.setattr(CommitReader, "refs", read_refs_and_block)
+    desk.push_and_fetch(module(2, prefix="b/"))
+    try:
+        assert await desk.versions() == [1]
+    finally:
+        release.set()
+    await wait_until(has_recovered)
