@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+import threading
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -13,6 +14,7 @@ import trio
 
 from p2pmods.builds.projects.limits import SessionLimits
 from p2pmods.builds.sessions.session import SessionRegistry
+from p2pmods.go.gocmd import project
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
@@ -116,3 +118,18 @@ def test_environment_of_a_command_without_a_lease_expires_after_an_idle_hour() -
     sessions.open(None, "")
     assert session.client_env is None
     assert sessions.find(session.token), "the token stays valid for programs that the command started"
+
+
+@pytest.mark.slow
+async def test_session_opens_although_its_directory_is_not_responding(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "go.mod").write_text("module example.com/main\n")
+    release, read = threading.Event(), project.read_bounded
+    async with world.node() as node:
+        monkeypatch.setattr(project, "read_bounded", lambda *arguments: release.wait() and read(*arguments))
+        try:
+            with trio.fail_after(10):
+                await open_session(node, {"PWD": str(tmp_path)})
+        finally:
+            release.set()

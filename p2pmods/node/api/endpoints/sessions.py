@@ -15,9 +15,10 @@ from p2pmods.base.concurrency.request_context import offline_command
 from p2pmods.base.errors import StoreError, UserError
 from p2pmods.base.problems import NO_SUCH_SESSION
 from p2pmods.builds.projects.known.registry import BuildSettings
+from p2pmods.builds.projects.project_read_threads import read_all
 from p2pmods.builds.projects.requirements.needs import reported_needs
 from p2pmods.config.values.private_lists import has_sumdb_mark
-from p2pmods.go.gocmd.release import selected_release
+from p2pmods.go.gocmd.release import GoRelease, selected_release
 from p2pmods.node.control.request_body import Body, rejecting_value_errors
 from p2pmods.node.control.route_table import ControlRequest, UnknownResource, route
 from p2pmods.proxy.fetch.prefetch_plan import PrefetchPlan, project_files
@@ -80,7 +81,7 @@ async def _open(node: NodeServices, request: ControlRequest) -> OpenedSession:
     web_route = None
     if client_env is not None:
         project = str(body.get("project") or "")
-        web_route = await trio.to_thread.run_sync(_command_route, client_env.environ, node.environ, project)
+        web_route = await trio.to_thread.run_sync(_command_route, node, client_env.environ, project)
     process = body.get("process")
     session = node.sessions.open(
         pins,
@@ -166,11 +167,12 @@ async def _report(
     return {**counts, "givers": providers, "elapsed_s": round(now - session.started_at, 3)}
 
 
-def _command_route(environ: Mapping[str, str], node: Mapping[str, str], project: str) -> CommandRoute:
+def _command_route(node: NodeServices, environ: Mapping[str, str], project: str) -> CommandRoute:
     """Return the route that `go` would take in the project, or else in the client's directory. Blocks."""
     directory = environ.get("PWD") or project
-    release = selected_release(environ, Path(project or directory) if directory else None)
-    return CommandRoute.of(environ, node, release, Path(directory))
+    root = Path(project or directory) if directory else None
+    releases = read_all([directory], lambda _: selected_release(environ, root), node.limits.go_release_timeout)
+    return CommandRoute.of(environ, node.environ, releases.get(directory, GoRelease()), Path(directory))
 
 
 def _parse_client_env(body: Body, private_paths: PathMatcher, pins: GoSum | None) -> ClientEnvironment | None:
