@@ -142,6 +142,8 @@ class Link:
                         self._nursery.start_soon(self._run_trial)
                     while await self._read():
                         pass
+                    if self._is_half_closed:  # Unlike a request, a notice is not sent again on another link.
+                        await self._dispatcher.wait_notices_handled()  # The linger timeout limits this.
                     self.end("connection closed by peer")
         finally:
             self.reason = self.reason or "this node is shutting down"

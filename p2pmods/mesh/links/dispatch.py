@@ -6,6 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 import structlog
+import trio
 
 from p2pmods.base.concurrency.supervision import error_boundary, log_internal_error
 from p2pmods.base.errors import MalformedData, P2pmodsError
@@ -26,9 +27,6 @@ from p2pmods.protocol.wire.events import (
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-    import trio
-
 
 log = structlog.get_logger()
 
@@ -60,6 +58,7 @@ class Dispatcher:
         self._max_handlers = max_handlers
         self._responses: dict[int, PeerResponse] = {}
         self._calls: dict[PeerRequest, int | None] = {}  # running handlers, with their request IDs (None for notices)
+        self._call_ended = trio.lowlevel.ParkingLot()
 
     def expect(self, request: int) -> PeerResponse:
         """Register a request that was just sent, and return its future response."""
@@ -74,6 +73,10 @@ class Dispatcher:
         """Drop a request if its response body has been read completely."""
         if request in self._responses and self._responses[request].is_consumed:
             del self._responses[request]
+
+    async def wait_notices_handled(self) -> None:
+        while None in self._calls.values():
+            await self._call_ended.park()
 
     def dispatch(self, event: Event, nursery: trio.Nursery | None) -> None:
         """Handle one event.
@@ -132,6 +135,7 @@ class Dispatcher:
             await handle(call, handler)
         finally:
             del self._calls[call]
+            self._call_ended.unpark_all()
 
     def _cancel_call(self, request: int) -> None:
         for call, request_id in self._calls.items():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import pytest
@@ -217,6 +218,31 @@ async def test_notice_is_handled_without_a_response(tmp_path: Path) -> None:
         await ann.notify(bob.node_id, Unhandled())
         await done.wait()
         assert senders == [ann.node_id]
+
+
+@pytest.mark.parametrize("closer", ["sender", "receiver"])
+@pytest.mark.parametrize("is_stuck", [False, True])
+async def test_retired_link_waits_for_a_notice_unless_it_is_stuck(
+    tmp_path: Path, closer: str, is_stuck: bool
+) -> None:
+    async with open_link_pools(tmp_path) as pools:
+        ann, bob = await pools.start(), await pools.start()
+        await ask(ann, bob)
+        links = {"sender": ann.table.find(bob.node_id), "receiver": bob.table.find(ann.node_id)}
+        bob.limits = replace(bob.limits, linger_timeout=0.1 if is_stuck else 60)
+        senders: list[str] = []
+
+        async def record_late(call: PeerRequest) -> None:
+            await links["sender"].ended.wait()
+            await trio.sleep(60 if is_stuck else 0.05)
+            senders.append(call.peer)
+
+        bob.on(Unhandled, record_late)
+        ann.notify_nowait(bob.node_id, Unhandled())
+        links[closer].retire("duplicate connection")
+        with trio.fail_after(30):
+            await links["receiver"].ended.wait()
+        assert senders == ([] if is_stuck else [ann.node_id])
 
 
 async def test_notice_to_unreachable_node_is_dropped(tmp_path: Path) -> None:
