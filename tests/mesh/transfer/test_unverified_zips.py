@@ -376,24 +376,22 @@ async def test_private_zip_is_not_shared_while_it_is_stored(
         await pair.eve.ask(pair.ann, wanted)
 
 
-def unrecorded(pair: HostilePair, _module: ModuleVersion, _data: bytes) -> None:
-    """The database does not list the zip, so it may be a corporate module that lacks a private pattern."""
-
-
-def record_of_the_mod_alone(pair: HostilePair, module: ModuleVersion, _data: bytes) -> None:
-    pair.world.log.add(module, None, hash_go_mod(f"module {module.path}\n".encode()))
-
-
-def unreachable(pair: HostilePair, _module: ModuleVersion, _data: bytes) -> None:
-    pair.world.upstream.fault("/sumdb/", faults.status(500))
-
-
-@pytest.mark.parametrize("database", [unrecorded, record_of_the_mod_alone, unreachable])
+@pytest.mark.parametrize("database", ["unrecorded", "record of the mod alone", "unreachable"])
 @pytest.mark.parametrize("size", [SMALL, LARGE])
-async def test_zip_without_record_is_not_shared(pair: HostilePair, database: Any, size: int) -> None:
+async def test_zip_without_record_is_not_shared(pair: HostilePair, database: str, size: int) -> None:
+    """A zip that the database does not list may be a corporate module that lacks a private pattern."""
     module = publish(pair, size, recorded=False)
-    database(pair, module, pair.world.zips[module])
-    async with fetching(Spy(pair, module), stop_halfway(pair)) as spy:
+    if database == "record of the mod alone":
+        pair.world.log.add(module, None, hash_go_mod(f"module {module.path}\n".encode()))
+    answer = faults.status(500) if database == "unreachable" else faults.send
+    spy = Spy(pair, module)
+
+    async def answer_once_spied(exchange: UpstreamExchange) -> None:
+        await wait_until(lambda: spy.name)  # The answer ends the lease, after which Eve cannot find the download.
+        await answer(exchange)
+
+    pair.world.upstream.fault("/sumdb/", answer_once_spied)
+    async with fetching(spy, stop_halfway(pair)):
         release = await spy.released()  # Half of the zip is still missing.
         assert (release.reason, release.holding) == (FAILED, None)
     assert (spy.whole, spy.news, spy.pieces) == (b"", b"", b"")
