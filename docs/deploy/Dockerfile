@@ -6,9 +6,9 @@ FROM golang:1.27 AS go
 FROM python:3.11-trixie AS build
 WORKDIR /src
 COPY . .
-# The lock file supplies the versions that the project's CI has tested.
+# The lock file supplies the versions that the project's CI has tested. Its markers select one for each platform.
 RUN python -m venv /opt/p2pmods \
-    && grep -o '^[a-z][^ ]*==[^ ]*' requirements.lock > constraints.txt \
+    && grep -o '^[a-z][^\\]*' requirements.lock > constraints.txt \
     && /opt/p2pmods/bin/pip install --no-cache-dir --constraint constraints.txt '.[bucket]'
 
 FROM python:3.11-slim-trixie

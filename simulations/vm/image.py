@@ -85,7 +85,7 @@ class Image:
         shutil.copy(seaweedfs / "bin/weed", self.root / "srv/weed")
 
         constraints = self.directory / "constraints.txt"
-        pins = re.findall(r"^[a-z]\S*==\S+", (ROOT / "requirements.lock").read_text(), re.MULTILINE)
+        pins = re.findall(r"^[a-z][^\\\n]*", (ROOT / "requirements.lock").read_text(), re.MULTILINE)
         constraints.write_text("\n".join(pins))
         wheels = self._empty_directory("srv/wheels")
         for name, commit in (("old", OLD_COMMIT), ("new", "HEAD")):
