@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
+import subprocess
 import textwrap
 import tomllib
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
 
 from p2pmods.config.settings.settings import BY_KEY, SETTINGS
 from tests.cli.command_tree import ALL_COMMANDS
@@ -60,3 +62,14 @@ def test_the_image_is_built_from_files_that_exist() -> None:
     assert included
     assert [name for name in included if not (ROOT / name).exists()] == []
     assert "bucket" in tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["optional-dependencies"]
+
+
+@pytest.mark.posix("the Dockerfile's shell command")
+@pytest.mark.parametrize("machine", ["x86_64", "aarch64"])
+def test_the_image_gets_one_locked_version_of_each_dependency(machine: str) -> None:
+    [command] = re.findall(r"&& (.*) > constraints.txt", FILES["Dockerfile"])
+    lines = subprocess.check_output(["sh", "-c", command], cwd=ROOT, text=True).splitlines()
+    platform = {"sys_platform": "linux", "platform_machine": machine}
+    names = [pin.name for pin in map(Requirement, lines) if pin.marker is None or pin.marker.evaluate(platform)]
+    assert len(names) == len(set(names))
+    assert {"cryptography", "trio"} <= set(names)
