@@ -43,7 +43,7 @@ class AnonymityRules:
             return False
         try:
             url = parse_request_url(base, "", credentials or {})
-            has_login = carries_credentials(base, credentials or {}, any_port=True)  # Any release may use the node.
+            has_login = carries_credentials(base, credentials or {}, any_port=self._goauth.matches_any_port)
             return not has_login and self._pool.sends_no_proxy_password(url)
         except UpstreamFailed:  # for example, a URL whose scheme is not HTTP
             return False

@@ -99,7 +99,18 @@ async def test_host_without_a_port_gets_the_login_only_from_go_1_28(
             await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
     sent = [request.headers.get("authorization") for request in secure.log]
     assert sent == [AUTH, None, None, AUTH if own == "1.28.0" else None]
-    assert not client.is_anonymous(secure.url)
+    client.close()
+
+
+@pytest.mark.parametrize(("own", "is_anonymous"), [("1.27.3", True), ("1.28.0", False)])
+async def test_login_for_another_port_stops_requests_for_peers_only_if_go_would_send_it(
+    secure: FakeUpstream, environ: dict[str, str], own: str, is_anonymous: bool
+) -> None:
+    client = client_with(environ | {"GOTOOLCHAIN": f"go{own}"}, {"127.0.0.1": AUTH})
+    assert client.is_anonymous(secure.url) is is_anonymous
+    route = CommandRoute.of(environ, environ, GoRelease("1.28.0"))
+    with client_waits(started_at=trio.current_time(), web_route=route):
+        assert not client.is_anonymous(secure.url)
     client.close()
 
 
