@@ -40,6 +40,8 @@ RECOMPILE_MARKER: Final = "-p2pmods"  # The -ldflags of the node's own compilati
 _BOOLEAN_FLAGS: Final = ("trimpath", "race", "msan", "asan")
 _PER_PACKAGE_FLAGS: Final = ("gcflags", "asmflags")
 _VALUE_FLAGS: Final = (*_PER_PACKAGE_FLAGS, "tags", "buildmode", "modfile", "mod")
+# In these modes, `go build` cannot compile a package without linking a library.
+_LIBRARY_MODES: Final = {f"-buildmode={mode}" for mode in ("c-archive", "c-shared", "plugin", "shared")}
 _VARIANT_SETTINGS: Final = (
     *("GOVERSION", "GOHOSTOS", "GOHOSTARCH", "GOOS", "GOARCH", "GOEXPERIMENT", "GOFIPS140", "CGO_ENABLED"),
     *("GO386", "GOAMD64", "GOARM", "GOARM64", "GOMIPS", "GOMIPS64", "GOPPC64", "GORISCV64", "GOWASM"),
@@ -349,6 +351,8 @@ async def describe_build(go: Path, command: GoCommand, scratch: Path, limits: Bu
     if not await trio.to_thread.run_sync(is_stock_toolchain, tools):
         raise NotShared(f"the compiler or assembler in {tools} has been replaced")
     release = GoRelease(local_go(go_env).version)
+    if release.separates_export_data and not _LIBRARY_MODES.isdisjoint(arguments):
+        raise NotShared(f"Go {release.version} cannot recompile packages to check them in this -buildmode")
     if release.restricts(command) and go_env.get("CGO_ENABLED") == "1":
         environ["CGO_ENABLED"] = go_env["CGO_ENABLED"] = "0"
     environ["GORESTRICTEDBUILD"] = "0"  # It would apply to the node's `go build`, but not to its `go list`.
@@ -381,6 +385,8 @@ def _build_flags(command: GoCommand) -> dict[str, list[str]]:
             flags[name] = [f"-{name}={value}" for value in values]
     if flags.get("mod") == ["-mod=mod"]:
         flags["mod"] = ["-mod=readonly"]
+    if flags.get("buildmode") == ["-buildmode=exe"]:  # It compiles the same code, but skips all but main packages.
+        flags["buildmode"] = ["-buildmode=archive"]
     # `go tool` ignores the build flags in GOFLAGS, even -trimpath.
     return {name: value for name, value in flags.items() if command.name != "tool" or name == "modfile"}
 

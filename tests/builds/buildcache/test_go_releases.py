@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 import pytest
 
 from p2pmods.builds.buildcache import go_build_query
-from p2pmods.builds.buildcache.go_build_query import Build
+from p2pmods.builds.buildcache.go_build_query import Build, NotShared, describe_build
 from p2pmods.builds.buildcache.gocache import has_valid_build_id
+from p2pmods.builds.buildcache.limits import BuildCacheLimits
+from p2pmods.go.gocmd.arguments import GoCommand
 from p2pmods.go.gocmd.release import GoRelease, release_of
 from tests.builds.buildcache.team import GO, HIGH, LOW, SHARED, made_up_archive
 
@@ -68,3 +72,24 @@ async def test_release_that_is_not_understood_shows_in_status_until_a_build_work
             assert await is_reported()
             assert await ann.build() == set()
         assert not await is_reported()
+
+
+@pytest.mark.slow
+@pytest.mark.go
+@pytest.mark.parametrize("mode", ["exe", "pie"])
+async def test_packages_of_a_program_are_recompiled_and_offered_in_its_build_mode(team, mode):
+    ann = await team.machine("ann")
+    await ann.build("-buildmode=archive" if mode == "exe" else f"-buildmode={mode}")  # The project has no main.
+    await ann.get_build(GOFLAGS=f"{ann.env['GOFLAGS']} -buildmode={mode}")
+    assert await ann.has_all(SHARED)
+
+
+@pytest.mark.slow
+@pytest.mark.go
+@pytest.mark.parametrize("is_new", [False, True])
+async def test_build_of_a_library_is_shared_only_if_its_packages_can_be_recompiled(tmp_path, monkeypatch, is_new):
+    monkeypatch.setattr(GoRelease, "separates_export_data", is_new)
+    library = GoCommand(tmp_path, ["build", "-buildmode=c-shared"], {"GOCACHE": str(tmp_path), "GOENV": "off"})
+    with pytest.raises(NotShared, match="-buildmode") if is_new else nullcontext():
+        build = await describe_build(GO, library, tmp_path, BuildCacheLimits())
+        assert "-buildmode=c-shared" in build.flags
