@@ -4,7 +4,6 @@ import itertools
 import os
 import platform
 import re
-import sys
 from ipaddress import ip_interface
 
 import pytest
@@ -79,10 +78,10 @@ async def test_the_count_is_the_number_of_commands_that_succeed_while_the_proxy_
     ]
     if not has_exit_status:
         monkeypatch.setattr(ExitWatch, "finish", lambda _watch: None)
-    elif sys.platform == "linux" and tuple(map(int, re.findall(r"\d+", platform.release())[:2])) >= (6, 15):
+    elif hasattr(os, "pidfd_open") and tuple(map(int, re.findall(r"\d+", platform.release())[:2])) >= (6, 15):
         lines.append("list -deps . ./absent")  # It fails although it gets all that it requests.
     else:
-        pytest.skip("needs Linux 6.15")
+        pytest.skip("needs Linux 6.15, and a Python that was built with pidfd_open")
     names = map(str, itertools.count())
 
     async def succeeds(line):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 from typing import TYPE_CHECKING
 
@@ -67,7 +68,8 @@ async def test_toolchains_are_downloaded_before_sharing_starts(sandbox: Sandbox)
 async def test_local_go_version_is_downloaded_too(sandbox: Sandbox, go_command: Path) -> None:
     done = await trio.run_process([str(go_command), "env", "GOVERSION"], capture_stdout=True)
     local_version = done.stdout.decode().strip()
-    release = local_version.rpartition(".")[0]
+    release = re.match(r"go\d+\.\d+", local_version)[0]
+    is_prerelease = not local_version.startswith(f"{release}.")
     for name in (f"{release}.0", local_version, f"{release}.99"):
         sandbox.add(ModuleVersion("golang.org/toolchain", f"v0.0.1-{name}.linux-amd64"))
         sandbox.add(ModuleVersion("golang.org/toolchain", f"v0.0.1-{name}.linux-arm64"))
@@ -79,7 +81,8 @@ async def test_local_go_version_is_downloaded_too(sandbox: Sandbox, go_command: 
     requested = {
         path.partition("-")[2].rpartition(".linux")[0] for path in sandbox.upstream.requests if ".zip" in path
     }
-    assert requested == {f"{release}.0", local_version, f"{release}.99"}
+    wanted = {f"{release}.0", f"{release}.99"}
+    assert requested == (wanted if is_prerelease else wanted | {local_version})
 
 
 @pytest.mark.parametrize(
