@@ -5,7 +5,7 @@ the running node is filled in by `node/status.py`. One that can be read from the
 node is running, is filled in by `node/control/store_reports.py`.
 """
 
-from typing import NotRequired, TypedDict
+from typing import Literal, NotRequired, TypedDict
 
 from p2pmods.base.reports.alarms import AlarmSummary
 from p2pmods.base.reports.build_cache import BuildCacheReport, BuildCacheTraffic
@@ -225,6 +225,22 @@ class AttentionItem(TypedDict):
 
     text: str
     hint: str  # may be empty
+
+
+class GitHostReport(TypedDict):
+    """The result of trying one module on a Git host. A host whose state is "rejected" has refused the login."""
+
+    host: str
+    state: Literal["up", "down", "rejected", "unknown"]
+    reason: str  # empty if it is up
+
+
+class GitHostsReport(TypedDict):
+    """The response to `GET git-hosts`."""
+
+    hosts: list[GitHostReport]
+    summary: list[str]  # a text for each host
+    attention: list[AttentionItem]  # a problem for each host that is down
 
 
 class VerdictReport(TypedDict):

@@ -239,6 +239,28 @@ _SETTINGS_SYMPTOM: Final = re.compile(
 )
 _FROM_HOST: Final = re.compile(r"remote: |returned error: |reading \S+: [0-9]{3} |git-upload-pack")
 _HTTPS_HOST: Final = re.compile(r"""(?:unable to access '|Get ")https://(?:[^/\s]*@)?([^/?\s]+)""")
+_CLIENT_ERROR: Final = re.compile(r"(returned error:|reading \S+:) 4[0-9]{2}")
+_SERVER_ERROR: Final = re.compile(r"(returned error:|reading \S+:) 5[0-9]{2}")
+_HOST_SYMPTOM: Final = re.compile(r"remote: |remote error: |ERROR: |read: connection reset|unexpected EOF")
+
+
+def is_outage(failure: UpstreamFailed) -> bool:
+    """Return whether `failure` shows that the host is unreachable or failing. The first matching row wins.
+
+    | The failure is                                       | Outage |
+    | a refusal, "not found" or another 4xx status         | no     |
+    | a 5xx status                                         | yes    |
+    | one that Git, SSH or TLS settings can cause          | no     |
+    | a failed connection, or another error from the host  | yes    |
+    | anything else, such as a missing Git                 | no     |
+    """
+    if not isinstance(failure, UpstreamUnavailable) or _CLIENT_ERROR.search(failure.reason):
+        return False
+    if _SERVER_ERROR.search(failure.reason):
+        return True
+    if _SETTINGS_SYMPTOM.search(failure.reason):
+        return False
+    return isinstance(failure, Unreachable) or _HOST_SYMPTOM.search(failure.reason) is not None
 
 
 async def blame_settings(

@@ -41,10 +41,14 @@ class HostResult:
 
 
 class HostProber:
-    """Runs `go` with the settings and credentials in `environ`, and lets it write only under `scratch`."""
+    """Runs `go` with the settings and credentials in `environ`, and lets it write only under `scratch`.
 
-    def __init__(self, go: Path, environ: Mapping[str, str], scratch: Path) -> None:
+    `timeout` replaces PROBE_TIMEOUT.
+    """
+
+    def __init__(self, go: Path, environ: Mapping[str, str], scratch: Path, timeout: float | None = None) -> None:
         self._go = go
+        self._timeout = PROBE_TIMEOUT if timeout is None else timeout
         self._environ = without_prompts(environ)
         self._scratch = scratch
         self._limiter = trio.CapacityLimiter(_MAX_PROBES)
@@ -93,7 +97,7 @@ class HostProber:
                 [self._go, "list", "-m", "-versions", "-retracted", "--", path],
                 cwd=directory,
                 env=client_go_environment(directory, self._environ),
-                timeout=PROBE_TIMEOUT,
+                timeout=self._timeout,
                 max_output=_MAX_OUTPUT,
                 allow_daemons=True,  # such as git-credential-cache--daemon
             )
