@@ -13,10 +13,7 @@ writes, which only inotify can report.
 
 from __future__ import annotations
 
-import ctypes
 import os
-import struct
-import sys
 import threading
 import time
 from contextlib import closing, suppress
@@ -26,6 +23,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import trio
 
 from p2pmods.base.system.files import modified_at
+from p2pmods.base.system.inotify import NEW_NAME, OPENED, UNWATCHED, Inotify
 from p2pmods.base.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
@@ -34,12 +32,6 @@ if TYPE_CHECKING:
 
 MAX_WATCHED: Final = 16  # temporary directories
 _PREFIX: Final = "go-build"
-_NEW_NAME: Final = 0x100 | 0x80  # IN_CREATE and IN_MOVED_TO
-_OPENED: Final = 0x20  # IN_OPEN
-_UNWATCHED: Final = 0x8000  # IN_IGNORED, such as after the directory was deleted
-_KEEP_MASK: Final = 0x20000000  # IN_MASK_ADD
-_EVENT: Final = struct.Struct("iIII")  # struct inotify_event: watch, mask, cookie, length of the name that follows
-_READ_SIZE: Final = 64 << 10
 _READ_INTERVAL: Final = 0.01  # seconds
 # Seconds between checks without inotify. A build with warm caches has its work directory for 0.03 to 0.1 s.
 _IDLE_INTERVAL: Final = 0.1
@@ -156,15 +148,8 @@ class InotifyWatcher:
     """
 
     def __init__(self, prefix: str = _PREFIX) -> None:
-        if sys.platform != "linux":
-            raise OSError("inotify is unavailable")
+        self._inotify = Inotify()
         self._prefix = prefix
-        self._libc = ctypes.CDLL(None, use_errno=True)
-        self._descriptor: int = self._libc.inotify_init1(0)
-        if self._descriptor < 0:
-            raise OSError(ctypes.get_errno(), "inotify is unavailable")
-        os.set_inheritable(self._descriptor, False)
-        os.set_blocking(self._descriptor, False)
         self._watched: dict[int, Path] = {}
         self._clones_id = -1
         self._missing_name: str | None = None  # the first part of the clones' path that does not exist
@@ -178,40 +163,36 @@ class InotifyWatcher:
         return set(self._watched.values())
 
     def watch(self, directory: Path) -> None:
-        if (watch_id := self._add_watch(directory, _NEW_NAME)) >= 0:
+        if (watch_id := self._inotify.add_watch(directory, NEW_NAME)) >= 0:
             self._watched.pop(watch_id, None)
             self._watched[watch_id] = directory
         if len(self._watched) > MAX_WATCHED:
             del self._watched[oldest := next(iter(self._watched))]
-            self._libc.inotify_rm_watch(self._descriptor, oldest)
+            self._inotify.remove_watch(oldest)
 
     def watch_clones(self, directory: Path) -> None:
         previous = self._clones_id
-        self._clones_id = self._add_watch(directory, _OPENED)
+        self._clones_id = self._inotify.add_watch(directory, OPENED)
         self._missing_name = None
         while self._clones_id < 0 and directory != directory.parent:
             self._missing_name = directory.name
             directory = directory.parent
-            self._clones_id = self._add_watch(directory, _NEW_NAME)
+            self._clones_id = self._inotify.add_watch(directory, NEW_NAME)
         if self._clones_id != previous:
             self._has_used_clones = True  # They may have been used before the watch was in place.
             if previous not in self._watched:
-                self._libc.inotify_rm_watch(self._descriptor, previous)
+                self._inotify.remove_watch(previous)
 
     def watch_settings(self, file: Path | None) -> None:
         if file is not None:
-            self._settings = self._add_watch(file.parent, _OPENED), file.name
-
-    def _add_watch(self, directory: Path, events: int) -> int:
-        """Return the ID of the directory's watch, or -1 if it cannot be watched."""
-        return int(self._libc.inotify_add_watch(self._descriptor, os.fsencode(directory), events | _KEEP_MASK))
+            self._settings = self._inotify.add_watch(file.parent, OPENED), file.name
 
     async def wait(self, timeout: float, *, is_precise: bool = False) -> Signs:
         deadline = trio.current_time() + (0 if self._has_used_clones else timeout)
         while True:
             # Events have no timestamps. Only a read that finds none proves that they happened later.
             with trio.move_on_at(min(deadline, trio.current_time() + _READ_INTERVAL) if is_precise else deadline):
-                await trio.lowlevel.wait_readable(self._descriptor)
+                await trio.lowlevel.wait_readable(self._inotify.fileno())
             signs = self._read()
             has_signs = signs.directories or signs.has_used_clones or signs.has_read_settings
             if has_signs or trio.current_time() >= deadline:
@@ -223,21 +204,16 @@ class InotifyWatcher:
         after, self._read_at = self._read_at, time.time_ns()
         has_used_clones, self._has_used_clones = self._has_used_clones, False
         has_read_settings = False
-        created, offset = [], 0
-        with suppress(BlockingIOError):
-            events = os.read(self._descriptor, _READ_SIZE)
-            while offset < len(events):
-                watch_id, mask, _, length = _EVENT.unpack_from(events, offset)
-                offset += _EVENT.size + length
-                name = os.fsdecode(events[offset - length : offset].rstrip(b"\0"))
-                if mask & _UNWATCHED:
-                    self._watched.pop(watch_id, None)
-                if mask & _NEW_NAME and name.startswith(self._prefix) and watch_id in self._watched:
-                    created.append(self._watched[watch_id] / name)
-                if watch_id == self._clones_id and self._concerns_clones(name):
-                    has_used_clones = True
-                if (watch_id, name) == self._settings:
-                    has_read_settings = True
+        created = []
+        for watch_id, mask, name in self._inotify.read():
+            if mask & UNWATCHED:
+                self._watched.pop(watch_id, None)
+            if mask & NEW_NAME and name.startswith(self._prefix) and watch_id in self._watched:
+                created.append(self._watched[watch_id] / name)
+            if watch_id == self._clones_id and self._concerns_clones(name):
+                has_used_clones = True
+            if (watch_id, name) == self._settings:
+                has_read_settings = True
         return Signs(created, after, has_used_clones, has_read_settings)
 
     def _concerns_clones(self, name: str) -> bool:
@@ -248,7 +224,7 @@ class InotifyWatcher:
         return name == self._missing_name
 
     def close(self) -> None:
-        os.close(self._descriptor)
+        self._inotify.close()
 
 
 def open_watcher(interval: Callable[[], float]) -> InotifyWatcher | PollingWatcher:
