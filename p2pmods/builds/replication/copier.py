@@ -1,4 +1,5 @@
-"""Copies files from peers before any command requests them. A transfer stops while a command waits.
+"""Copies files from peers before any command requests them. A transfer stops while a command waits, unless
+it is urgent.
 
 A copy is verified like any other file from a peer. It never comes from an upstream, so the only upstream requests
 that a peer can cause are checksum lookups.
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
     from p2pmods.proxy.fetch.fetcher import Fetcher
     from p2pmods.proxy.fetch.peers.private_modules import PrivateModuleFetcher
     from p2pmods.proxy.fetch.upstream_block_check import UpstreamBlockCheck
+    from p2pmods.proxy.ingest.fetch_result import FetchResult
     from p2pmods.proxy.ingest.ingester import Ingester
     from p2pmods.proxy.ingest.peer_sumdb import PeerSumdbClient
     from p2pmods.proxy.ingest.streaming_gate_lookups import StreamProver
@@ -121,11 +123,11 @@ class Copier:
         """Copy the announced files of one module version from the team of `mesh`."""
         await self._attempt(needs[0].key.module, partial(self._copy_needs, mesh, needs))
 
-    async def copy_own_private(self, key: FileKey, h1: str) -> bool:
+    async def copy_own_private(self, key: FileKey, h1: str, *, is_urgent: bool = False) -> bool:
         """Store a file of this machine's projects under its hash, if a team shares it. Return whether it arrived."""
         teams = [mesh for mesh in self._meshes() if mesh.policy.is_team_module(key.module.path)]
         for mesh in teams:  # A team has two meshes while it rotates its secret.
-            if await self._copy_by_hash(mesh, key, h1):
+            if await self._copy_by_hash(mesh, key, h1, is_urgent=is_urgent):
                 return True
         return False
 
@@ -214,12 +216,26 @@ class Copier:
         h1: str,
         max_size: float = math.inf,
         on_stored: Callable[[], None] = lambda: None,
+        *,
+        is_urgent: bool = False,
     ) -> bool:
         """Copy a private file only once, although this machine's projects and a teammate's often both need it."""
-        async with self._private_locks.setdefault((key, h1), trio.Lock()):
-            if self._store.pinned.size(key, h1) is not None:
-                return True
-            return await self._private_modules.copy(mesh, key, h1, self._foreground, max_size, on_stored)
+
+        def is_here() -> bool:
+            return self._store.pinned.size(key, h1) is not None
+
+        async def run_transfer(transfer: Callable[[], Awaitable[FetchResult | None]]) -> FetchResult | None:
+            async def run_once() -> FetchResult | None:
+                # A transfer that yields to a command releases the lock, so it does not hold up an urgent one.
+                async with self._private_locks.setdefault((key, h1), trio.Lock()):
+                    return None if is_here() else await transfer()
+
+            return await (run_once() if is_urgent else self._foreground.run_yielding(run_once))
+
+        if is_here():
+            return True
+        is_copied = await self._private_modules.copy(mesh, key, h1, run_transfer, max_size, on_stored)
+        return is_copied or is_here()
 
     async def _copy_from_any_swarm(self, copy: QueuedVersion) -> None:
         failure = PeerError("", "no peer is online")

@@ -36,7 +36,7 @@ async def test_rm_leaves_no_file(world, cluster, monkeypatch, state):
         store.poison(key, "two hashes")
     else:
         h1 = zip_h1(LIB, world.zips[LIB])
-        await fetcher._peers.private_modules.copy(team_mesh(bob), key, h1, bob.node.foreground)
+        await fetcher._peers.private_modules.copy(team_mesh(bob), key, h1, bob.node.foreground.run_yielding)
     if state != "in flight":
         await remove()
     await bob.node.commands.wait_written()

@@ -24,9 +24,8 @@ from p2pmods.proxy.ingest.fetch_result import synthesized_info
 from p2pmods.store.trust.evidence import Source, SourceKind
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Awaitable, Callable, Iterator, Sequence
 
-    from p2pmods.base.concurrency.foreground import Foreground
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.proxy.fetch.limits import SearchLimits
@@ -103,11 +102,14 @@ class PrivateModuleFetcher:
         mesh: Mesh,
         key: FileKey,
         h1: str,
-        foreground: Foreground,
+        run_transfer: Callable[[Callable[[], Awaitable[FetchResult | None]]], Awaitable[FetchResult | None]],
         max_size: float = math.inf,
         on_stored: Callable[[], None] = lambda: None,
     ) -> bool:
-        """Store a file that no build has requested under its hash, with its manifest. Return whether it arrived."""
+        """Store a file that no build has requested under its hash, with its manifest. Return whether it arrived.
+
+        `run_transfer` decides when the download runs.
+        """
 
         async def accept(spool: Spool, source: Source) -> FetchResult:
             if spool.size > max_size:
@@ -117,7 +119,7 @@ class PrivateModuleFetcher:
             return result
 
         receive = partial(receive_by_hash, self._ingester, mesh, key, h1, accept)
-        if (found := await foreground.run_yielding(receive)) is None:
+        if (found := await run_transfer(receive)) is None:
             return False
         await self._unsigned.record_sender(mesh, key, h1, found.provider)
         await self.copy_evidence(mesh, key, h1)
