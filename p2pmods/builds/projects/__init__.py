@@ -6,6 +6,7 @@ for it.
 
 Sessions add projects to the list in `known`. `follower.py` keeps their needs up to date, using `repository_needs.py`
 for their commits. `reports.py` and `gaps.py` say what is missing, and `p2pmods.builds.replication` fetches it.
+`change_detector.py` and `new_worktrees.py` notice sooner what Go's module cache needs.
 
 - `git` reads repositories, and `requirements` turns their go.mod and go.sum files into needs.
 - `review` withholds the paths that may be private.

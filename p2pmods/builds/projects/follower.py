@@ -190,6 +190,12 @@ class Follower:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(save)
 
+    def sum_files(self, directory: str) -> list[Path]:
+        """Return the files that may have the hashes of a project's working tree, as of its last read."""
+        followed = self._followed.get(directory)
+        files = () if followed is None else followed.tree[0].files
+        return [Path(file) for file in files if str(file).endswith(".sum")]
+
     def check_trees(self, timeout: float | None = None) -> set[str]:
         """Read the working trees that are new or have changed. Thread-safe. Blocks, but not indefinitely.
 

@@ -11,29 +11,40 @@ an early `go mod download` would have done:
 - Projects without that go.sum line get the file too, so it must satisfy the `signers` and `need` settings.
 
 `go list -m all` also reads the `.info` file of each selected version, which is added if the real one is known.
+
+The user may run `go` right after `git switch`, so a change to a working tree starts a round at once. But the user may
+also only glance at an old commit. If a tag has moved, that commit's content would then stay in the cache and break
+the current branch. So a version with several known contents waits until the working trees have *settled*.
 """
 
 from __future__ import annotations
 
+import math
 import time
 from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 import structlog
 import trio
 
 from p2pmods.base.concurrency.race import Attempt, race
+from p2pmods.base.concurrency.supervision import call_soon, open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import P2pmodsError, StoreError, describe_error
+from p2pmods.builds.projects.change_detector import ChangeDetector
 from p2pmods.builds.projects.go_cache.cache_writer import CacheBeingCleaned, CacheWriter, read_chunks
+from p2pmods.builds.projects.go_cache.clone_hints import CloneHints
 from p2pmods.builds.sessions.client_process import is_cleaning_module_cache
 from p2pmods.config.policy.marks import VersionRefused
 from p2pmods.config.state.off_record import is_off
 from p2pmods.go.gomod.module import FileKey, FileKind
+from p2pmods.protocol.replication.needs import Need
 from p2pmods.store.module_cache import is_placeholder_file
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Mapping
     from pathlib import Path
 
     from p2pmods.builds.projects.go_cache.cache_history import CacheHistory, CacheRecord
@@ -43,11 +54,13 @@ if TYPE_CHECKING:
     from p2pmods.builds.replication.cache_collector import CacheCollector
     from p2pmods.builds.replication.cache_needs import CacheNeeds, NeededVersion
     from p2pmods.builds.replication.cache_observer import CacheObserver
-    from p2pmods.builds.replication.copier import Copier
     from p2pmods.builds.replication.gate import CopyGate
+    from p2pmods.builds.replication.urgent_copies import UrgentCopies
+    from p2pmods.config.values.private_lists import PrivateLists
+    from p2pmods.go.gocmd.arguments import GoCommand
     from p2pmods.go.gocmd.settings import GoSettings
+    from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.go.gomod.patterns import Patterns
-    from p2pmods.protocol.replication.needs import Need
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
 
@@ -67,10 +80,23 @@ class _Gap(NamedTuple):
     needs_info: bool
 
 
+@dataclass(slots=True)
+class _Plan:
+    """The `gaps` that a round fills, and the files of working trees that the store is `lacking` for further ones.
+
+    `has_deferred` means that a version waits for the working trees to settle.
+    """
+
+    gaps: list[_Gap] = field(default_factory=list)
+    lacking: dict[Need, tuple[PrivateLists, ...]] = field(default_factory=dict)
+    has_deferred: bool = False
+
+
 class CacheFiller:
     """A background task that works in rounds.
 
     The `observer` records what the caches have, the `collector` stores that, and then this class adds what they lack.
+    `copies` gets the files that only teammates have.
     """
 
     def __init__(
@@ -81,7 +107,7 @@ class CacheFiller:
         *,
         observer: CacheObserver,
         collector: CacheCollector,
-        copier: Copier | None,
+        copies: UrgentCopies,
         gate: CopyGate,
         go_settings: GoSettings,
         limits: ProjectLimits,
@@ -91,16 +117,40 @@ class CacheFiller:
         self._store = store
         self._observer = observer
         self._collector = collector
-        self._copier = copier
+        self._copies = copies
         self._gate = gate
         self._go_settings = go_settings
         self._limits = limits
-        self._asked_at: dict[FileKey, float] = {}  # when the team was asked for each `.info` that is still missing
-        self._downloaded = trio.Event()
-        projects.on_git_download.append(lambda _command: self._downloaded.set())
+        self._trees = ChangeDetector()
+        self._hints = CloneHints(store.data)
+        self._is_due = trio.Event()  # set by the changes that wait neither for a poll nor for a build
+        self._settled_at = -math.inf
+        self._has_deferred = False
+        self._has_used_git = False  # whether a command has, since the last round began
+        self._uses_git = False  # whether any command would, as of the last round
         self._patterns: set[Patterns] = set()  # those of the last round
         self._private_changes = 0
-        store.file_rows.on_change.append(self._count_private_changes)
+        self._private_changes_seen = 0
+        projects.on_git_download.append(self._on_git_download)
+        store.kept.on_change.append(self._count_private_changes)
+
+    def _wake(self) -> None:
+        self._is_due.set()
+
+    def _on_git_download(self, _command: GoCommand) -> None:
+        self._has_used_git = True
+        self._settled_at = -math.inf  # The user has done more than glance.
+        self._wake()
+
+    def _on_tree_change(self) -> None:
+        self._settled_at = trio.current_time() + self._limits.follow_interval
+        self._wake()
+
+    def _on_project_change(self, token: trio.lowlevel.TrioToken, _modules: Iterable[ModuleVersion]) -> None:
+        """A new project's first build may have just failed. Runs in a worker thread."""
+        if self._uses_git:
+            with suppress(trio.RunFinishedError):
+                call_soon(token, self._wake)
 
     def _count_private_changes(self, keys: Iterable[FileKey]) -> None:
         """A round looks at every project, so the download of a public file must not cause one."""
@@ -111,10 +161,19 @@ class CacheFiller:
     async def run(self) -> None:
         """Do a round whenever something has changed, until canceled."""
         history = await trio.to_thread.run_sync(self._observer.open_history)
+        on_project_change = partial(self._on_project_change, trio.lowlevel.current_trio_token())
+        with self._projects.on_changed.subscribed(on_project_change):
+            async with open_tasks() as tasks:
+                tasks.start_soon(self._trees.run, self._on_tree_change)
+                tasks.start_soon(self._copies.run, self._wake)
+                await self._do_rounds(history)
+
+    async def _do_rounds(self, history: CacheHistory) -> None:
         state: object = None
         while True:
             await self._wait_for_change(state)
-            self._downloaded = trio.Event()
+            self._is_due = trio.Event()
+            self._private_changes_seen = self._private_changes
             state = self._state()
             try:
                 await self._do_round(history)
@@ -124,25 +183,30 @@ class CacheFiller:
                 state = None  # The next turn tries again.
 
     async def _wait_for_change(self, state: object) -> None:
-        """Wait for a reason to do a round. Go's cache may have the only copy, so its changes wait for no build."""
+        """Wait for a reason to do a round.
+
+        Go's cache may have the only copy of a file, and a command may be about to need a new private one. So those
+        changes wait for no build.
+        """
         while True:
             with trio.move_on_at(next_tick(self._limits.poll_interval)):
-                await self._downloaded.wait()
-            if self._downloaded.is_set() or await self._observer.have_caches_changed():
+                await self._is_due.wait()
+            has_new_files = self._private_changes != self._private_changes_seen
+            has_settled = self._has_deferred and self._is_settled()
+            if self._is_due.is_set() or has_new_files or has_settled or await self._observer.have_caches_changed():
                 return
             if state != self._state():
-                events: list[Attempt[object]] = [
-                    Attempt(self._gate.wait_for_builds, 0),
-                    Attempt(self._downloaded.wait),
-                ]
+                events: list[Attempt[object]] = [Attempt(self._gate.wait_for_builds, 0), Attempt(self._is_due.wait)]
                 await race(events)
                 return
+
+    def _is_settled(self) -> bool:
+        return trio.current_time() >= self._settled_at
 
     def _state(self) -> object:
         review = time.monotonic() // self._limits.reread_interval
         settings = self._go_settings.current()[0], is_off(self._store.data)
-        files = self._private_changes, self._store.revision
-        return self._projects.version, files, settings, review
+        return self._projects.version, self._store.revision, settings, review
 
     async def _do_round(self, history: CacheHistory) -> None:
         """Raises OSError if the history cannot be saved, StoreError or CacheBeingCleaned."""
@@ -150,23 +214,31 @@ class CacheFiller:
         self._patterns = {patterns for wanted in caches for patterns in wanted.patterns}
         if is_off(self._store.data):
             caches = []
+        self._uses_git = any(wanted.uses_git() for wanted in caches)
+        self._trees.watch(self._observer.tree_files(caches))
         for wanted in caches:
             await self._collector.collect(wanted)
         await trio.to_thread.run_sync(history.save)
-        gaps = await trio.to_thread.run_sync(self._find_gaps, history, caches, abandon_on_cancel=True)
-        await self._copy_infos(gaps)
+        plan = await trio.to_thread.run_sync(self._plan, history, caches, self._is_settled(), abandon_on_cancel=True)
+        self._has_deferred = plan.has_deferred
+        self._copies.request(plan.lacking)
         try:
-            for gap in gaps:
-                await self._add(gap)
+            await self._fill(plan.gaps)
         finally:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(history.save)
+        has_used_git, self._has_used_git = self._has_used_git, False
+        await trio.to_thread.run_sync(self._add_hints, history, caches, has_used_git, abandon_on_cancel=True)
 
-    def _find_gaps(self, history: CacheHistory, caches: Iterable[CacheNeeds]) -> list[_Gap]:
+    def _plan(self, history: CacheHistory, caches: Iterable[CacheNeeds], is_settled: bool) -> _Plan:
         """Blocks."""
-        return [gap for wanted in caches if wanted.cache.exists() for gap in self._gaps_in(history, wanted)]
+        plan = _Plan()
+        for wanted in caches:
+            if wanted.cache.exists():
+                self._plan_cache(plan, history, wanted, is_settled=is_settled)
+        return plan
 
-    def _gaps_in(self, history: CacheHistory, wanted: CacheNeeds) -> Iterator[_Gap]:
+    def _plan_cache(self, plan: _Plan, history: CacheHistory, wanted: CacheNeeds, *, is_settled: bool) -> None:
         cache = wanted.cache
         record = history.record(cache)
         disputed = wanted.disputed()
@@ -179,13 +251,25 @@ class CacheFiller:
             missing = sorted(need for need in version.needs if need.key in absent)
             kept = self._inventory.find(missing)
             files = {need.key: need.h1 for need in missing if need in kept and self._is_trusted(need)}
+            lacking = [need for need in missing if need not in kept and version.is_checked_out]
             lacks_content = bool(missing) and len(missing) == len(version.needs)
             may_add_info = bool(files) or not (lacks_content or deleted)
             needs_info = version.is_selected and info in absent and may_add_info
             if needs_info and self._store.kept.has_several_contents(module):
                 needs_info = False  # The stored file may describe the other content.
-            if (files or needs_info) and self._is_allowed(cache, version):
-                yield _Gap(cache, record, info, files, needs_info)
+            if not (files or lacking or needs_info) or not self._is_allowed(cache, version):
+                continue
+            plan.lacking |= dict.fromkeys(lacking, version.private)
+            if files and not is_settled and self._has_moved(wanted, module):
+                plan.has_deferred = True
+            elif files or needs_info:
+                plan.gaps.append(_Gap(cache, record, info, files, needs_info))
+
+    def _has_moved(self, wanted: CacheNeeds, module: ModuleVersion) -> bool:
+        """Return whether the store or a commit shows that the version has had several contents."""
+        needs = wanted.versions[module].needs
+        has_other_copy = any(self._store.kept.hashes(need.key) - {need.h1} for need in needs)
+        return has_other_copy or wanted.is_disputed_by_a_commit(needs)
 
     def _is_trusted(self, need: Need) -> bool:
         return self._store.satisfies_signers(need.key, need.h1)
@@ -195,14 +279,15 @@ class CacheFiller:
             return False
         return not any(cache.contradicts(need.key, need.h1) for need in version.needs)
 
-    async def _copy_infos(self, gaps: Iterable[_Gap]) -> None:
-        """Ask the team for the missing `.info` files. Often nobody has one, so it is asked only now and then."""
-        now = time.monotonic()
-        self._asked_at = {key: at for key, at in self._asked_at.items() if now - at < self._limits.reread_interval}
-        due = {gap.info for gap in gaps if gap.needs_info and (gap.files or gap.info not in self._asked_at)}
-        if due and self._copier is not None and self._gate.problem(for_others=False) is None:
-            self._asked_at |= dict.fromkeys(due, now)
-            await self._copier.copy_own_infos([key.module for key in due])
+    async def _fill(self, gaps: list[_Gap]) -> None:
+        """Add what the store has, and only then wait for the `.info` files that teammates may have."""
+        for gap in gaps:
+            await self._add(gap)
+        undated = [gap for gap in gaps if gap.needs_info and str(gap.info) not in gap.record.files]
+        new = [gap.info.module for gap in undated if gap.files]
+        if await self._copies.copy_infos(new, [gap.info.module for gap in undated]):
+            for gap in undated:
+                await self._add(gap._replace(files={}))
 
     async def _add(self, gap: _Gap) -> None:
         hashes: dict[FileKey, str | None] = {gap.info: None} if gap.needs_info else {}
@@ -226,6 +311,21 @@ class CacheFiller:
         self._store.on_read.notify([key])
         if key.kind is FileKind.ZIP:
             self._store.savings.expect_unpacking(key, gap.cache.unpacked(key.module))
+
+    def _add_hints(self, history: CacheHistory, caches: Iterable[CacheNeeds], has_used_git: bool) -> None:
+        """Make Git's errors say what to do, for every private module that the node may have. Blocks."""
+        if has_used_git:  # That command may have created the cache again.
+            self._hints.forget_stubs()
+        for wanted in caches:
+            if not wanted.uses_git():
+                continue
+            paths = self._store.kept.paths_by_hash()
+            paths.update(module.path for module in wanted.versions)
+            paths.update(Need(name).path for name in history.record(wanted.cache).files)
+            direct = [path for path in paths if any(patterns.matches(path) for patterns in wanted.patterns)]
+            writer = CacheWriter(wanted.cache, is_cleaning_module_cache, may_create=False)
+            with suppress(OSError):  # The next round tries again.
+                self._hints.add(wanted.cache, writer, direct)
 
     async def _find_copy(self, key: FileKey, h1: str | None) -> Path | None:
         with suppress(VersionRefused):

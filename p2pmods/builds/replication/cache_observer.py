@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -16,6 +17,7 @@ import trio
 from p2pmods.base.system.files import modified_at
 from p2pmods.builds.projects.go_cache.cache_history import CacheHistory
 from p2pmods.builds.projects.go_cache.direct_files import GoRoute
+from p2pmods.builds.projects.new_worktrees import NewWorktrees
 from p2pmods.builds.replication.cache_needs import CacheNeeds, find_cache_needs
 from p2pmods.config.values.private_lists import command_lists
 from p2pmods.go.gocmd.settings import GoSettings
@@ -23,13 +25,13 @@ from p2pmods.go.gomod.module import FileKey, FileKind
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
-    from pathlib import Path
 
     from p2pmods.builds.projects.follower import Follower
     from p2pmods.builds.projects.go_cache.cache_history import CacheRecord
     from p2pmods.builds.projects.go_cache.direct_files import GoRoutes
     from p2pmods.builds.projects.go_cache.placeholders import PlaceholderCleaner
     from p2pmods.builds.projects.known.registry import Projects
+    from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.builds.projects.retention.used_files import UsedFiles
     from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.go.gocmd.arguments import GoCommand
@@ -54,6 +56,7 @@ class CacheObserver:
         privacy: Privacy,
         routes: GoRoutes,
         default_cache: Path,
+        limits: ProjectLimits,
     ) -> None:
         self._projects = projects
         self._follower = follower
@@ -63,6 +66,7 @@ class CacheObserver:
         self._privacy = privacy
         self._routes = routes
         self._default_cache = default_cache
+        self._worktrees = NewWorktrees(projects, limits.directory_timeout)
         self._watched: dict[Path, int] = {}  # the modification time of each directory that has wanted files
         self._unobserved: set[str] = set()  # the projects that may have been built while the node was stopped
         self._commands: deque[GoCommand] = deque(maxlen=MAX_COMMANDS)
@@ -100,6 +104,17 @@ class CacheObserver:
         self._served.clear()
         return await trio.to_thread.run_sync(self._look, history, commands, served, abandon_on_cancel=True)
 
+    def tree_files(self, caches: Iterable[CacheNeeds]) -> list[Path]:
+        """Return the paths that change when a working tree needs other private versions, the likeliest first."""
+        listed = [(project, wanted.in_trees[project.directory]) for wanted in caches for project in wanted.projects]
+        listed.sort(key=lambda item: (not item[1], -item[0].at))
+        paths = []
+        for project, _ in listed:
+            paths += self._follower.sum_files(project.directory) or [Path(project.directory, "go.sum")]
+            if records := self._worktrees.records.get(project.location.repository):
+                paths.append(records)
+        return list(dict.fromkeys(paths))
+
     def _look(self, history: CacheHistory, commands: Iterable[GoCommand], served: set[str]) -> list[CacheNeeds]:
         self._watched = {}
         caches = self._read_needs()
@@ -114,7 +129,7 @@ class CacheObserver:
 
     def _read_needs(self) -> dict[Path, CacheNeeds]:
         self._follower.check_trees()
-        return find_cache_needs(self._projects, self._routes, self._default_cache)
+        return find_cache_needs(self._projects, self._worktrees, self._routes, self._default_cache)
 
     def _include_command(self, caches: dict[Path, CacheNeeds], command: GoCommand, history: CacheHistory) -> None:
         """Add the cache and the tools of a command that has used Git, and that may have had no project."""

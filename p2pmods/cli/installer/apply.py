@@ -23,6 +23,7 @@ from p2pmods.cli.installer.service_plan import start_service
 from p2pmods.cli.installer.wanted import Goal
 from p2pmods.config.state import off_record
 from p2pmods.config.state.data_directory import make_data_directory
+from p2pmods.config.state.git_hint_file import delete_git_hint
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -69,6 +70,7 @@ def apply(
         if settings_for(data) is not None:
             lifecycle.remove_service(keeps_settings=True)  # They still apply to commands and to `on`.
         lifecycle.stop_for_good(data)
+        delete_git_hint(data)
     if goal is not Goal.REMOVED:  # `uninstall` reports lingering as a step of its own.
         outcome.messages += map(str, lingering.follow_lingering(data, outer))
     return outcome

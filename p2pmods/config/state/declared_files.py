@@ -68,6 +68,7 @@ class DeclaredFile(Enum):
     SERVICE_STARTS = "service.starts", 0, "earlier crashes are forgotten", "the same"
     LISTEN_PORT = "listen.port", 0, "the default port is used", "the same"
     REPLICATE_HINTED = "replicate.hinted", 0, "nothing changes", "`status` shows its hint again"
+    GIT_HOSTS = "git-hosts.json", _MIB, "`status` and `check` try each Git host again", "the same"
     LAST_COPIES = "last-copies.sum", 0, "`export` misses versions", "`export` reports it"
     GITIGNORE = ".gitignore", 0, "Git may list the directory", "it is written again"
     HOME = "home", 0, "`go` or Git reports it", "they create what they need"
@@ -84,6 +85,7 @@ class DeclaredFile(Enum):
     LEASES = "leases", 0, "nothing changes", "no command uses the node"
     LOCK = "lock", 0, "nothing changes", "it is created again"
     LOCK_OWNER = "lock.pid", 0, "node.json names the process", "the same"
+    GIT_HINT = "git-hint", 0, "Git reports it until the node writes it again", "Git's errors have no hint"
     COMPILED = "compiled.sqlite", 0, "compiled packages must be discovered again", "the same"
 
     # The store

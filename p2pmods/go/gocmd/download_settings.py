@@ -51,7 +51,7 @@ class DownloadSettings:
     @property
     def direct_patterns(self) -> Patterns:
         """The paths that `go` requests from no proxy. Unlike `no_proxy`, it is empty for a value such as `none`."""
-        return Patterns(",".join(filter(can_match, self.no_proxy.text.split(","))))
+        return matchable(self.no_proxy)
 
     @property
     def uses_node(self) -> bool:
@@ -103,3 +103,8 @@ def _parse_or_empty(goproxy: str) -> tuple[ProxyStep, ...]:
         return parse_goproxy(goproxy)
     except MalformedData:
         return ()
+
+
+def matchable(patterns: Patterns) -> Patterns:
+    """Return those of `patterns` that can match a module path."""
+    return Patterns(",".join(filter(can_match, patterns.text.split(","))))

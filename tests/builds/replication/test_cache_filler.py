@@ -22,6 +22,7 @@ from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.go.gocmd.arguments import GoCommand
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.proxy.maintenance.limits import MaintenanceLimits
 from p2pmods.store.module_cache import ModuleCache
@@ -30,7 +31,7 @@ from p2pmods.store.trust.file_verification import ExpectedHash, admit
 from simulations.virtual.git_repos import GitHost, git
 from tests.builds.projects.samples import HASH, QUICK, add_project, project_files, write_files
 from tests.builds.replication.releases import WITH_GIT
-from tests.builds.replication.replicas import has, start, wait_kept
+from tests.builds.replication.replicas import AGREED, has, start, wait_kept
 from tests.go_commands import link_to_go
 from tests.mesh.private_modules import LIB, fetch_statuses
 from tests.polling import wait_until
@@ -395,6 +396,34 @@ async def test_only_the_undisputed_versions_of_the_fetched_upstream_are_added(wo
     await node.node.commands.projects.follower.check()
     await wait_for_filler()
     assert zips(cache) == {LIB}
+
+
+@pytest.mark.posix("Git")
+async def test_a_moved_tag_is_added_once_its_working_tree_has_settled(world, cluster, cache):
+    require_git()
+    world.limits = replace(world.limits, projects=replace(QUICK, follow_interval=1, reread_interval=3600))
+    node = await start_with_copies(world, cluster, cache, LIB)
+    moved = project_files(world, LIB)
+    moved["go.sum"] = moved["go.sum"].replace(zip_h1(LIB, world.zips[LIB]), HASH)
+    host = GitHost(world.directory)
+    git(host.commit("shop", moved), "update-ref", "refs/remotes/origin/other", "HEAD")
+    host.commit("shop", project_files(world))
+    directory = await add_project(world, node, mode=via_git(cache))
+    await node.node.commands.projects.follower.check()
+    write_files(directory, project_files(world, LIB))
+    await wait_until(lambda: LIB in zips(cache))
+
+
+async def test_a_teammates_tool_gets_a_hint_before_its_first_use(world, cluster, cache):
+    tool = world.publish(ModuleVersion("github.com/corp/tool", "v1.0.0"), recorded=False)
+    settings = {"team": replace(AGREED, patterns=Patterns("github.com/corp")), "no_sumdb": "github.com/corp"}
+    ann = await start(cluster, "ann", **settings)
+    await add_project(world, ann, tool)
+    shell = environ(cache) | {"GOPRIVATE": "github.com/corp"}
+    await start(cluster, "bob", ann, module_cache=str(cache.directory), environ=shell, **settings)
+    (label,) = await wait_until(lambda: list(cache.directory.glob("cache/vcs/*.info")))
+    assert label.read_text() == f"git3:https://{tool.path}"
+    assert not zips(cache)
 
 
 @pytest.mark.limits(maintenance=MaintenanceLimits(link_interval=3600, scan_delay=3600))  # These cause rounds too.

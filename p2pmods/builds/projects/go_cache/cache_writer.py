@@ -1,6 +1,6 @@
 """Adds files to Go's module cache, for the modules that `go` does not request from the node.
 
-Only `cache/download` is written. The `go` command compares those files with go.sum and unpacks a zip when it first
+Modules go only to `cache/download`. The `go` command compares those files with go.sum and unpacks a zip when it first
 needs it, with its own flags. Running `go mod download` instead would unpack for seconds, during which a
 `go clean -modcache` fails, and it cannot add a go.mod file alone.
 
@@ -73,7 +73,10 @@ class CacheWriter:
 
     def add_bytes(self, name: str, content: bytes) -> None:
         """Add the file `name` below `cache/download`, without checking it."""
-        target = self._cache.download / name
+        self.add_at(self._cache.download / name, content)
+
+    def add_at(self, target: Path, content: bytes) -> None:
+        """Like `add_bytes`, for any path inside the cache."""
         if not target.exists():
             with self._staged(target, [content]) as staged:
                 self._publish(staged, target)

@@ -28,6 +28,7 @@ from p2pmods.cli.report.last_copies import last_copy_warnings
 from p2pmods.cli.terminal.output import FailureLine, echo, echo_err, plural, print_rows, require_yes, size
 from p2pmods.config.settings.sources import default_data, user_config_file
 from p2pmods.config.state.build_cache_switch import is_on
+from p2pmods.config.state.git_hint_file import delete_git_hint
 from p2pmods.config.state.setup_record import FILE_NAME as SETUP_RECORD_FILE
 from p2pmods.store.datadir.lifecycle import delete, is_locked, reason_not_to_delete, significant_names
 
@@ -94,6 +95,7 @@ def uninstall(data: Path | None, *, skip_confirmation: bool) -> int:
     if parts and not remaining:
         echo("Everything listed above was removed or undone.")
     for directory, reason in foreign.items():
+        delete_git_hint(directory)
         cause, *hints = Problem.parse(reason).lines
         echo_err(FailureLine(f"p2pmods: did not remove {_printable_path(directory)} {cause}"))
         for line in hints:

@@ -20,6 +20,7 @@ from p2pmods.builds.replication.team import catalogs_file, read_catalogs, write_
 from p2pmods.cli.installer.go.editor import read_env_file
 from p2pmods.cli.installer.service.managers import Background, Systemd
 from p2pmods.cli.installer.service.settings import saved_settings
+from p2pmods.config.state import git_hint_file
 from p2pmods.config.state.joined_swarms import read_joined_swarms
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.protocol.identity.swarm import Swarm
@@ -28,6 +29,7 @@ from p2pmods.protocol.replication.messages import ID_SIZE
 from p2pmods.protocol.replication.needs import Need
 from simulations import upstream_faults as faults
 from tests.cli.sandbox import COLOR, GREET, NEWER
+from tests.polling import wait_until
 from tests.ports import free_port
 from tests.scripts import script
 from tests.service_managers import fake_launchctl
@@ -168,6 +170,17 @@ async def test_go_does_not_depend_on_the_node_if_off_or_on_fails(
             assert read_env_file(ann.goenv)["GOPROXY"] == ann.sandbox.upstream.url
     await succeed(ann, "on")
     assert read_env_file(ann.goenv) == set_up
+
+
+async def test_the_hint_in_gits_errors_ends_with_off_and_returns_with_on(ann: Machine) -> None:
+    os.makedirs((await ann.go_env("GOMODCACHE")).strip(), exist_ok=True)  # noqa: PTH103
+    await ann.set_up(*TEAM, "--private-via", "git", P2PMODS_REPLICATE="own")
+    hint = ann.data / git_hint_file.FILE_NAME
+    await wait_until(hint.exists)
+    await succeed(ann, "off")
+    assert not hint.exists()
+    await succeed(ann, "on", P2PMODS_REPLICATE="own")
+    await wait_until(hint.exists)
 
 
 @pytest.mark.skipif(sys.platform != "darwin", reason="launchd")

@@ -17,6 +17,7 @@ from p2pmods.builds.projects.retention.last_copies import LastCopies
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.commands.machine.uninstall import program_removal_command
 from p2pmods.cli.installer.service.systemd_unit_lookup import SystemdUnit
+from p2pmods.config.state import git_hint_file
 from p2pmods.store.datadir.lifecycle import reason_not_to_delete
 from tests.cli.runner import answer, p2pmods_in_process
 from tests.cli.sandbox import CONFIG_HOME, GREET, Sandbox, read_until
@@ -106,7 +107,7 @@ def test_uninstall_asks_for_confirmation_on_a_terminal(
     ("others", "reason"),
     [
         ({"modules/a.tf": "", "tmp/x": "", "config.toml": ""}, "no node has ever used it"),
-        ({".bashrc": "", "go/go.mod": "", "modules/x": ""}, "it contains unrelated files: .bashrc, go"),
+        ({".bashrc": "", "go/go.mod": "", "modules/x": "", "git-hint": "mine"}, "it contains unrelated files: .bashrc, go"),
         (
             {"thesis.tex": "", "identity.key": ""},
             "it contains unrelated files: thesis.tex; p2pmods created only identity.key",
@@ -126,6 +127,14 @@ def test_directory_that_does_not_belong_to_p2pmods_is_untouched(
     assert done.status == 1
     assert f"did not remove {data} because {reason}" in done.err
     assert files_below(home) == before
+
+
+def test_the_hint_in_gits_errors_ends_even_if_the_directory_is_kept(home: Path) -> None:
+    data = make_data(home / "data")
+    (data / "thesis.tex").touch()
+    git_hint_file.write_git_hint(data)
+    assert p2pmods_in_process("uninstall", "--yes", env={"P2PMODS_DATA": str(data)}).status == 1
+    assert not (data / git_hint_file.FILE_NAME).exists()
 
 
 def test_files_that_file_managers_and_editors_leave_do_not_protect_the_directory(home: Path) -> None:
