@@ -37,6 +37,9 @@ from simulations.lab.commute import runner as commute_runner
 from simulations.lab.day import runner as day_runner
 from simulations.lab.day.catalog import real_catalog, synthetic_catalog
 from simulations.lab.day.company import Via
+from simulations.lab.day.git_down import report as git_down_report
+from simulations.lab.day.git_down import runner as git_down
+from simulations.lab.day.git_down.users import User
 from simulations.lab.fault_runner import FaultRunner, format_verdicts
 from simulations.lab.faults import FAULTS
 from simulations.lab.flash_crowd import FlashCrowd, StormResult
@@ -204,6 +207,8 @@ def _faults(options: argparse.Namespace, base: Path) -> int:
 
 
 def _day(options: argparse.Namespace, base: Path) -> int:
+    if options.only == "git-down":
+        return _git_down(options, base)
     if options.real:
         catalog = real_catalog(options.cache, os.environ, options.upstream)
     else:
@@ -223,6 +228,29 @@ def _day(options: argparse.Namespace, base: Path) -> int:
     )
     _write(options, [asdict(day) for day in days])
     return 1 if any(day.failures for day in days) else 0
+
+
+def _git_down(options: argparse.Namespace, base: Path) -> int:
+    failures = _chosen(options.failures, {name: name for name in git_down.FAILURES})
+    paths = _chosen(options.paths, {name: name for name in git_down.PATHS})
+    transports = _chosen(options.transports, {name: name for name in git_down.TRANSPORTS})
+    users = _chosen(options.users, {user.value: user for user in User})
+    if git_down.HOST_UP in failures and User.GO_ALONE not in users:
+        users.insert(0, User.GO_ALONE)
+    settings = [git_down.Setting(*names) for names in itertools.product(failures, paths, transports)]
+    catalog = synthetic_catalog(base / "catalog", _go())
+    plan = git_down.make_plan(base / "programs", catalog, _go(), options.checkout, users)
+    print(
+        "The editor is gopls." if plan.has_gopls else "gopls is not on PATH, so its `go list` command stands for it."
+    )
+    days = []
+    for day in git_down.run_settings(plan, base, settings, options.jobs):
+        print(git_down_report.describe(day), flush=True)
+        days.append(day)
+    print(f"\n{_aligned(git_down_report.table(days))}", flush=True)
+    checks = [check for day in days for check in git_down_report.judge(day)]
+    _write(options, {"days": [asdict(day) for day in days], "checks": [asdict(check) for check in checks]})
+    return 0 if all(check.passed for check in checks) else 1
 
 
 def _year(options: argparse.Namespace, base: Path) -> int:
@@ -435,7 +463,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--days", type=int, default=1, metavar="N", help="run `day` with N consecutive seeds (default: 1)")
     add("--years", type=int, default=1, metavar="N", help="run `year` with N consecutive seeds (default: 1)")
     add("--weeks", type=int, default=1, metavar="N", help="run `commute` with N consecutive seeds (default: 1)")
-    add("--jobs", type=int, default=1, metavar="N", help="run N seeds at a time (default: 1)")
+    add("--jobs", type=int, default=1, metavar="N", help="run N seeds or settings at a time (default: 1)")
     add(
         "--steps", type=int, default=day_runner.STEPS, metavar="N", help="do N things in `day` (default: %(default)s)"
     )
@@ -446,6 +474,13 @@ def _parser() -> argparse.ArgumentParser:
         default=Via.NODE,
         help="put the twin's member and one teammate on this route in `day` (default: %(default)s)",
     )
+    for flag, names in (
+        ("--failures", git_down.FAILURES),
+        ("--paths", git_down.PATHS),
+        ("--transports", git_down.TRANSPORTS),
+        ("--users", User),
+    ):
+        add(flag, metavar="KIND,…", help=f"use these in `day --only git-down`: {', '.join(names)} (default: all)")
     add("--real", action="store_true", help="use real modules in `day`, `workshop` or `crowd`, not generated ones")
     add("--laptops", metavar="KIND,…", help=f"use these laptops in `workshop`: {', '.join(Laptop)} (default: all)")
     add("--students", type=int, default=30, metavar="N", help="run N students in `crowd` (default: %(default)s)")

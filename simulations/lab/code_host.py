@@ -24,6 +24,8 @@ PORT: Final = 443
 INSECURE_PORT: Final = 80
 LOGIN: Final = "Basic " + b64encode(b"me:secret").decode()  # For the repositories under `closed`.
 DELAY_FILE: Final = "delay"  # If DIRECTORY has this file, each response takes the number of seconds in it.
+UNAVAILABLE_FILE: Final = "unavailable"  # If DIRECTORY has this file, each response has the status 503.
+REQUESTS_FILE: Final = "requests"  # If DIRECTORY has this file, the client's address is added for each request.
 _PATH_ELEMENTS: Final = 3  # Elements in a repository's path: host, owner and name.
 
 
@@ -49,6 +51,18 @@ class GitHandler(BaseHTTPRequestHandler):
 
     protocol_version = "HTTP/1.1"
     server: CodeHost
+
+    def parse_request(self) -> bool:
+        """Record the request, and return whether it is still to be answered."""
+        if not super().parse_request():
+            return False
+        if (requests := self.server.repositories / REQUESTS_FILE).exists():
+            with requests.open("a") as file:
+                file.write(f"{self.client_address[0]}\n")
+        if (self.server.repositories / UNAVAILABLE_FILE).exists():
+            self._respond(503, {"Content-Type": "text/html", "Connection": "close"}, b"<!DOCTYPE html>")
+            return False
+        return True
 
     def do_GET(self) -> None:
         path, _, query = self.path.partition("?")

@@ -9,5 +9,7 @@ gives that member more work, with the repositories of `monorepo.py` and the faul
 typos, expired logins and the like, with the repositories of `library.py`. `cache_work.py` adds moved tags, hotfixes
 and deleted caches.
 
+`git_down/` is a part of its own, in which only the Git host fails.
+
 `company.py` has the private paths. `laptop.py`, `logins.py` and `toolchain.py` have a machine's user and its Go.
 """

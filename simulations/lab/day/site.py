@@ -211,7 +211,7 @@ def open_site(
     if sys.dont_write_bytecode:  # The laptops need bytecode to start quickly, but it can be elsewhere.
         inherited["PYTHONPYCACHEPREFIX"] = str(base.with_name("bytecode"))
     repositories = base / "repositories"
-    names = (*programs.checkouts, "ci", "contributor", "twin")
+    names = list(dict.fromkeys([*programs.checkouts, "ci", "contributor", "twin"]))
     with (
         open_lab(len(names), uplink_mbit=_UPLINK_MBIT) as lab,
         code_host_names(lab, PUBLIC_NAME, PROXY_NAME, GITHUB),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import threading
+from collections import Counter
 from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import StrEnum
@@ -27,13 +28,15 @@ class Server(StrEnum):
 class Kind(StrEnum):
     """A kind of trouble. A gap drops packets for a fixed time, and an outage lasts until the command has ended.
 
-    In a stall, a connection goes silent for good in the middle of a download, as when a VPN reconnects.
+    In a stall, a connection goes silent for good in the middle of a download, as when a VPN reconnects. Only the Git
+    host can answer 503. Over SSH, it then accepts the login and ends the session with an error.
     """
 
     NONE = "no trouble"
     SLOW_LOOKUPS = "slow name lookups"
     SLOW_GIT = "slow Git host"
     GAP = "gap"
+    UNAVAILABLE = "answers 503"
     REFUSES = "refuses"
     DROPS = "drops packets"
     STALL = "stalls"
@@ -86,6 +89,9 @@ class Servers:
     def __init__(self, host: Host, repositories: Path, name_servers: Sequence[NameServer]) -> None:
         self._host = host
         self._delay_file = repositories / code_host.DELAY_FILE
+        self._unavailable_file = repositories / code_host.UNAVAILABLE_FILE
+        self._requests_file = repositories / code_host.REQUESTS_FILE
+        self._requests_file.touch()
         self._name_servers = name_servers
         self._destinations: dict[str, str] = {}
         host.run("nft", _CHAINS)
@@ -103,6 +109,10 @@ class Servers:
         items = json.loads(self._host.output("nft", "--json", "list", "counters"))["nftables"]
         return {item["counter"]["name"]: item["counter"]["bytes"] for item in items if "counter" in item}
 
+    def git_requests(self) -> Counter[str]:
+        """Count the Git host's HTTP requests and SSH sessions from each address."""
+        return Counter(self._requests_file.read_text().split())
+
     def has_stalled(self, name: str) -> bool:
         """Return whether the current stall has hit a connection of this metered machine."""
         rules = self._host.output("nft", "list chain ip servers stall")
@@ -113,6 +123,8 @@ class Servers:
             self._delay_lookups(trouble.seconds)
         elif trouble.kind is Kind.SLOW_GIT:
             self._delay_file.write_text(str(trouble.seconds))
+        elif trouble.kind is Kind.UNAVAILABLE:
+            self._unavailable_file.touch()
         elif trouble.kind is Kind.STALL:
             self._stall(trouble.server)
         elif verdict := _VERDICTS.get(trouble.kind):
@@ -141,6 +153,7 @@ class Servers:
     def _recover(self) -> None:
         self._delay_lookups(0)
         self._delay_file.write_text("")
+        self._unavailable_file.unlink(missing_ok=True)
         self._host.run("nft", "flush chain ip servers input; flush chain ip servers stall")
 
     def _delay_lookups(self, seconds: float) -> None:
