@@ -235,6 +235,9 @@ def _carry_out(plan: Plan, success: str) -> None:
         echo(f"\nNext, {restart.hint}: {restart.text}.")
     elif request.name is None and pending is None:
         echo(f"\nNext, use `go` as usual. To see what builds offline, run `{suggest('projects')}`.")
+    if request.invite is not None and shared_via_git(data, os.environ):
+        # The node learns of a clone only when `go` runs there, which is too late for that command.
+        echo(f"If your Git host is down, run `{suggest('get .')}` in a new clone before its first build.")
     _print_invitation(request, invite, issued)
 
 

@@ -30,8 +30,7 @@ private_via_option = click.option(
 )
 _ROUTES: Final = {
     PrivateVia.GIT: (
-        "`go` keeps using your Git host. In an outage, it builds the working tree and the current branch's fetched "
-        "upstream. For anything else, or after `go clean -modcache`, use `{run}`."
+        "`go` keeps using your Git host. If a command fails because the host is down, put `{run} --` before it."
     ),
     PrivateVia.NODE: (
         "`go` works in an outage but needs the node, some forms of `go get` differ, and a command that overrides "
@@ -100,7 +99,7 @@ def _ask(plan: Plan, sharing: Plan) -> Plan:
 
 
 def _print_route(plan: Plan) -> None:
-    echo(_ROUTES[plan.route].format(run=suggest("run -- go ...")))
+    echo(_ROUTES[plan.route].format(run=suggest("run")))
 
 
 def _print_offer(sharing: Plan) -> None:

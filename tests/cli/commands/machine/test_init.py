@@ -166,7 +166,7 @@ async def test_private_modules_are_served_only_after_a_separate_yes(
     cache_secret(bob)
     invite = (await ann.set_up("init", "office", "--private", "github.com/corp")).splitlines()[-1]
     asked = await join("y\n\n\n")
-    for fact in (f"{SECRET.path} (1 version)", "Git permissions", "current branch", "team office? [y/N]"):
+    for fact in (f"{SECRET.path} (1 version)", "Git permissions", "run --` before", "team office? [y/N]"):
         assert fact in asked
     assert "forms of `go get`" not in asked
     declined = read_env_file(bob.goenv)
