@@ -205,7 +205,7 @@ async def record_routes(recorder):
     ):
         await request("GET", f"/-/api/v1/{name}")
     await request("GET", f"/-/api/v1/why?module={GREET.path}&version={GREET.version}")
-    for name in ("last-copies", "live", "projects", "refused"):
+    for name in ("git-hosts", "last-copies", "live", "projects", "refused"):
         recorder.lines.update(f"json /{name}: .{key}" for key in (await request("GET", f"/-/api/v1/{name}")).json())
     for name in POSTED:
         await request("POST", f"/-/api/v1/{name}", content=b"not JSON")  # 400 shows that the route exists

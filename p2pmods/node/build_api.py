@@ -30,6 +30,7 @@ from p2pmods.node.api.authentication import Authenticator
 from p2pmods.node.api.bulk_fetch import BulkFetch
 from p2pmods.node.api.control import ControlApi
 from p2pmods.node.api.dashboard import DashboardKeys
+from p2pmods.node.api.dashboard_git_hosts import DashboardGitHosts
 from p2pmods.node.api.endpoints.services import NodeServices
 from p2pmods.node.api.guest_uplink import GuestUplink
 from p2pmods.node.api.guests import Guests
@@ -128,6 +129,7 @@ def build_api(
         build_cache=sharing.build_cache,
         build_cache_subscriber=subscriber,
         dashboard_keys=DashboardKeys(time.monotonic, context.limits.api),
+        git_hosts=DashboardGitHosts(config, context.environ, fetch.projects),
         share=share,
         bulk_fetch=partial(BulkFetch, module_proxy, core.privacy, core.foreground, context.background),
     )

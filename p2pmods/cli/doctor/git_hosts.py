@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError, describe_error, printable
-from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.doctor.finding import passed, skipped
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.output import plural
@@ -18,6 +17,7 @@ from p2pmods.go.gocmd.arguments import plain_build
 from p2pmods.go.gocmd.run_go import find_real_go
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.patterns import Patterns
+from p2pmods.node.control.git_hosts import way_out
 from p2pmods.node.control.health import Finding, failed, notice
 from p2pmods.node.control.verdict import shared_patterns
 from p2pmods.sources.upstream.errors import AccessDenied, UpstreamNotFound
@@ -49,8 +49,7 @@ def check_git_hosts(config: Config, report: StatusReport) -> list[Finding]:
         results = _probe({path for path in paths if direct.matches(path) or via_node.matches(path)})
     except (OSError, UserError) as error:
         return [_unchecked(describe_error(error))]
-    way_out = _way_out(config, shared)
-    return [_finding(result, direct, way_out) for result in results]
+    return [_finding(result, direct) for result in results]
 
 
 def _probe(paths: set[str]) -> list[HostResult]:
@@ -67,18 +66,7 @@ def _probe(paths: set[str]) -> list[HostResult]:
         return trio.run(HostProber(go, os.environ, scratch).probe, paths)
 
 
-def _way_out(config: Config, shared: Patterns) -> str:
-    """Say how to build without the host. A plain `run` leaves private modules to Git unless a team shares some."""
-    from p2pmods.builds.projects.go_cache.direct_files import GoRoutes  # This is slow to load.
-
-    if shared:
-        return f"to build from cached copies, run `{suggest('run -- go build ./...')}`"
-    if GoRoutes.to_node(config, os.environ).is_workstation:
-        return f"to build from cached copies, run `{suggest('get .')}` and then `go build ./...`"
-    return f"to build from cached copies, run `{suggest('run --offline -- go build ./...')}`"
-
-
-def _finding(result: HostResult, direct: Patterns, way_out: str) -> Finding:
+def _finding(result: HostResult, direct: Patterns) -> Finding:
     if not result.failures:
         host = printable(result.host)
         modules = plural(len(result.paths), "module")
@@ -95,7 +83,7 @@ def _finding(result: HostResult, direct: Patterns, way_out: str) -> Finding:
         steps.append("check that the repository exists and that you have access")
     if not direct.matches(path):
         return notice(_CHECK, text, "; ".join([*steps, "build as usual, because `go` uses your team's copies"]))
-    return failed(_CHECK, text, "; ".join([*steps, way_out]))
+    return failed(_CHECK, text, "; ".join([*steps, way_out()]))
 
 
 def _unchecked(reason: str) -> Finding:

@@ -32,13 +32,17 @@ from p2pmods.cli.terminal.output import (
 )
 from p2pmods.config.values.team_patterns import subtract_patterns
 from p2pmods.go.gomod.patterns import Patterns
+from p2pmods.node.control.git_hosts import host_text
 from p2pmods.node.control.outage import abridged, names_by_readiness
-from p2pmods.node.control.verdict import git_outage_advice, shared_patterns, teams
+from p2pmods.node.control.verdict import shared_patterns, teams
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from p2pmods.base.reports.status import (
         AttentionItem,
         BucketReport,
+        GitHostReport,
         GoReport,
         HttpsReport,
         SavedReport,
@@ -52,7 +56,7 @@ MAX_GAPS: Final = 3
 MAX_PATTERNS_LENGTH: Final = 60
 
 
-def summary_lines(report: StatusReport, next_step: str) -> list[str]:
+def summary_lines(report: StatusReport, next_step: str, git_hosts: Sequence[GitHostReport] = ()) -> list[str]:
     """Format a report that has `go` and `verdict`.
 
     `next_step` is the advice that goes with the verdict.
@@ -66,7 +70,7 @@ def summary_lines(report: StatusReport, next_step: str) -> list[str]:
         ("Go", go_text(report["go"])),
         *labeled("Team", _team_texts(report)),
         *_private_rows(report),
-        *git_outage_rows(report),
+        *git_host_rows(git_hosts),
         *labeled("LAN", _lan_texts(report)),
         *([("Uploads", uploads_text(report["mesh"]))] if is_spared else []),
         *project_rows(report),
@@ -248,10 +252,9 @@ def route_texts(report: StatusReport, *details: str) -> list[str]:
     return [f"{printable(str(paths), MAX_PATTERNS_LENGTH)} ({'; '.join(notes)})" for paths, notes in routes]
 
 
-def git_outage_rows(report: StatusReport) -> list[tuple[str, str]]:
-    """Return the row on an outage of the Git host. It is always shown, because the node cannot see one begin."""
-    advice = git_outage_advice(report)
-    return [("If Git is down", advice)] if advice else []
+def git_host_rows(hosts: Sequence[GitHostReport]) -> list[tuple[str, str]]:
+    """Return a row for each Git host that was tried."""
+    return labeled("Git host", [host_text(host) for host in hosts])
 
 
 def _lan_texts(report: StatusReport) -> list[str]:

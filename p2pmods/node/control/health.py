@@ -37,7 +37,7 @@ from p2pmods.node.control.outage import (
     recent_old_answers,
 )
 from p2pmods.node.control.team_health import access_problem, missing_policy_problem, policy_problems
-from p2pmods.node.control.verdict import git_outage_advice, is_available, teams
+from p2pmods.node.control.verdict import is_available, teams
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -289,8 +289,6 @@ def _upstream(report: StatusReport) -> Iterator[Finding]:
     advice = "check the internet connection, and set HTTPS_PROXY if your network requires it"
     if report["upstream"].get("has_worked") and not is_covered(report):  # Only `doctor` reports a covered outage.
         advice = f"check the internet connection, and run `{suggest('projects')}` to see what can build offline"
-    if meanwhile := git_outage_advice(report):
-        advice += f". Meanwhile, {meanwhile}"
     if host := next((host for host in failing if host.get("code") in hints), None):
         yield failed("upstream", f"{host['host']}: {host['reason']}", hints[host["code"]])
     elif health and health["captive"]:

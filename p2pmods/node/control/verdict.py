@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from p2pmods.base.errors import UserError
-from p2pmods.base.suggested_commands import suggest
 from p2pmods.config.settings.self_address import SelfAddresses
 from p2pmods.config.state.off_record import is_off
 from p2pmods.config.state.setup_record import read_setup_record
@@ -80,21 +79,6 @@ def via_git(private: Patterns, settings: GoSettings) -> Patterns:
 def shared_patterns(report: StatusReport) -> Patterns:
     """Return the private paths that this machine shares with its teams."""
     return join_patterns(*(Patterns(team.get("patterns") or "") for team in teams(report.get("swarms", []))))
-
-
-def git_outage_advice(report: StatusReport) -> str:
-    """Say what works without the Git host, or return "" unless only private modules bypass the node."""
-    go = report["go"]
-    if not (go["uses_node"] and go.get("via_git")):
-        return ""
-    projects = report.get("projects")
-    is_idle = projects is not None and projects["replication"] is None  # The node is stopped, or `replicate` is off.
-    if is_idle or report.get("settings", {}).get("module_cache") is False:
-        return f"modules that are not in Go's module cache need `{suggest('run -- go ...')}`"
-    return (
-        "plain `go` builds the working tree and the current branch's fetched upstream; "
-        f"for anything else, or after `go clean -modcache`, use `{suggest('run -- go ...')}`"
-    )
 
 
 def teams(swarms: list[SwarmReport]) -> list[SwarmReport]:

@@ -23,12 +23,15 @@ from p2pmods.builds.sessions.session_stats import SessionStats
 from p2pmods.go.gomod.info import Info, format_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.team.report import TeamView
+from p2pmods.node.control import git_hosts
 from p2pmods.node.control.mesh_commands import MeshCommands
 from p2pmods.store.trust.evidence import Source, SourceKind
 from tests import go_commands
 from tests.builds.projects.samples import QUICK, add_project, session_request, wait_summary, write_files
 from tests.mesh.private_swarms import OFFICE
 from tests.privacy import FixedPrivacy
+from tests.sources.upstream.vcs.failing_hosts import ssh_that_says
+from tests.sources.upstream.vcs.metered_host import LIB, MeteredHost
 from tests.world import WIDGET, open_cluster, wait_offered, wait_until_connected
 
 if TYPE_CHECKING:
@@ -538,4 +541,40 @@ async def test_dashboard_explains_a_withheld_module(world: World, page: Page) ->
         assert "projects add" in page.text("#withheld")
         assert f"lacks {module} (not downloading" in page.text("#projects")
         assert "p2pmods get" not in page.text("#projects")
+        assert page.problems() == []
+
+
+@pytest.mark.go
+@pytest.mark.posix("a shell script as SSH")
+@pytest.mark.parametrize("offline", [False, True])
+async def test_git_host_is_tried_when_a_person_looks_and_never_by_a_poll(
+    world: World, page: Page, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, offline: bool
+) -> None:
+    monkeypatch.setattr(git_hosts, "HOST_TIMEOUT", 600)
+    user = MeteredHost(tmp_path / "host").machine("ada")
+    ssh = tmp_path / "host" / "ssh"
+    working = ssh.read_text()
+    ssh.write_text(ssh_that_says(tmp_path, f"Connection refused {HOSTILE}")["GIT_SSH_COMMAND"])
+    count_polls = (
+        "return performance.getEntriesByType('resource').filter((item) => item.name.endsWith('live')).length"
+    )
+    async with world.node(environ=user, private="github.com", offline=offline) as node:
+        project = session_request(tmp_path / "app", ModuleVersion(LIB, "v1.0.0"))
+        await node.control("POST", "projects", {"action": "add", **project})
+        if offline:
+            assert (await node.control("GET", "git-hosts"))["hosts"] == []
+            return
+        await open_page(page, node)
+        await in_thread(page.wait_text, "Your Git host was down", "#verdict")
+        assert "p2pmods run" in page.text("#attention")
+        assert "<img src=x" in page.text("#attention")
+        polls = page.run(count_polls)
+        page.run(SKIP_A_MINUTE)
+        await in_thread(page.wait, lambda: page.run(count_polls) > polls + 3)
+        assert (tmp_path / "attempts").read_text() == "\n"
+
+        ssh.write_text(working)
+        page.run("document.dispatchEvent(new Event('visibilitychange'))")
+        await in_thread(page.wait_text, "github.com is up", "#swarms")
+        assert "Git host" not in page.text("#verdict")
         assert page.problems() == []

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 
 def test_a_dashboard_key_permits_only_these_reads():
     import_module("p2pmods.node.api.control")
-    names = ("live", "status", "projects", "held", "refused", "why", "alarms", "config", "teams")
+    names = ("live", "status", "projects", "held", "refused", "why", "alarms", "config", "teams", "git-hosts")
     assert {key for key, route in ROUTES.items() if route.allows_dashboard} == {("GET", name) for name in names}
 
 

@@ -40,6 +40,7 @@ from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.client.sessions import FILES_PER_REQUEST, open_session
 from p2pmods.cli.client.settings_and_store import NoStore, data_directory, load_settings
 from p2pmods.cli.commands.building.projects import record_use
+from p2pmods.cli.go.git_outage import checking_git_hosts
 from p2pmods.cli.go.offline_proxy_server import local_proxy
 from p2pmods.cli.go.package_loader import GoLoader
 from p2pmods.cli.go.shell_route import shell_route, shell_routes
@@ -48,6 +49,7 @@ from p2pmods.cli.options import complete_files, data_option, json_option
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import short_node_id
 from p2pmods.cli.report.projects import not_restored_note, start_advice
+from p2pmods.cli.report.status_summary import problem_lines
 from p2pmods.cli.report.vanished import vanished_lines
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.module_counts import count_files, count_parts, counted_files, join_with_and
@@ -65,6 +67,7 @@ from p2pmods.go.gocmd.run_go import find_go
 from p2pmods.go.gocmd.toolchain_selection import toolchain_name
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
+from p2pmods.node.control.git_hosts import outage_problems
 from p2pmods.node.control.team_health import missing_policy_problem, saved_policy_problems
 from p2pmods.protocol.replication.needs import Need
 from p2pmods.store.datadir.layout import Layout, pinned_path
@@ -154,7 +157,8 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
     config = load_settings({"data": str(data_dir)}, show_notices=False)
     for warning in rule_warnings(config, used):
         warn(str(warning))
-    with _team_policy(config):
+    # Scripts poll the JSON, so it tries no host.
+    with checking_git_hosts(None if as_json else config, directory) as wait_for_hosts, _team_policy(config):
         verdict = _check_with_go(files, directory, data_dir) or _check_with_go_sum(files, data_dir)
         mode = BuildMode.of(command, files)
         routes = shell_routes(config, find_node(data_dir))
@@ -188,6 +192,7 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
             stopped = shell_route(routes, is_running=False)
             if any(stopped.lacks(Need(str(key))) for key in verdict.required.all):
                 lines.append(f"hint: {start_advice(data_dir)}")
+        lines += problem_lines(outage_problems(wait_for_hosts()))
         for line in (*lines, *vanished_lines(vanished, MAX_SHOWN)):
             echo(line)
     return EXIT_READY if verdict.builds else EXIT_NOT_READY

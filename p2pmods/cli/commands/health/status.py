@@ -9,6 +9,7 @@ import os
 import time
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
@@ -22,6 +23,7 @@ from p2pmods.cli.doctor.private_route import check_private_route
 from p2pmods.cli.doctor.running_programs import check_group, check_open_programs
 from p2pmods.cli.doctor.wsl import nat_problem
 from p2pmods.cli.go.current_project import not_kept_lines
+from p2pmods.cli.go.git_outage import checking_git_hosts
 from p2pmods.cli.go.refused_versions import refused_in_projects
 from p2pmods.cli.installer.service import lingering
 from p2pmods.cli.installer.service.activation import held_address, start_hint
@@ -37,7 +39,7 @@ from p2pmods.cli.report.status_summary import (
     bucket_text,
     docker_hints,
     docker_rows,
-    git_outage_rows,
+    git_host_rows,
     go_text,
     https_text,
     node_text,
@@ -72,6 +74,7 @@ from p2pmods.config.state.broken_files import unreported_problems
 from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.joined_swarms import read_memberships
 from p2pmods.go.gocmd.settings import GoSettings
+from p2pmods.node.control.git_hosts import outage_problems
 from p2pmods.node.control.health import (
     Finding,
     attention,
@@ -87,13 +90,20 @@ from p2pmods.node.control.verdict import PUBLIC, go_status, is_server, is_untouc
 from p2pmods.node.control.withheld_notices import status_notices
 
 if TYPE_CHECKING:
-    from pathlib import Path
+    from collections.abc import Sequence
 
     from p2pmods.base.reports.alarms import AlarmSummary
     from p2pmods.base.reports.common import TrafficReport
     from p2pmods.base.reports.mesh import SwarmReport
     from p2pmods.base.reports.sessions import CommandReport
-    from p2pmods.base.reports.status import CacheReport, FailureReport, PrivacyReport, StatusReport, SumdbReport
+    from p2pmods.base.reports.status import (
+        CacheReport,
+        FailureReport,
+        GitHostReport,
+        PrivacyReport,
+        StatusReport,
+        SumdbReport,
+    )
     from p2pmods.config import Config
 
 
@@ -115,26 +125,37 @@ def status(data: Path | None, *, as_json: bool, verbose: bool = False) -> None:
       p2pmods status --json
     """
     directory = data_directory(data)
-    report = status_report_for(directory)
-    _print_status(report, directory, as_json=as_json, verbose=verbose)
-    for problem in unreported(unreported_problems(), report):
-        warn(problem)
-
-
-def _print_status(report: StatusReport, directory: Path, *, as_json: bool, verbose: bool) -> None:
-    shown = with_verdict(report, directory)
+    config = None if as_json else _valid_settings(directory)  # Scripts poll the JSON, so it tries no host.
+    with checking_git_hosts(config, Path(), all_projects=True) as wait_for_hosts:
+        report = status_report_for(directory)
+        shown = with_verdict(report, directory)
+        git_hosts = wait_for_hosts()
     if as_json:
         echo_json(
             {**report, "starts_on_demand": shown["starts_on_demand"], "go": shown["go"], "verdict": shown["verdict"]}
         )
-        return
-    advice = next_step(shown, directory)
-    if verbose:
-        lines = format_status(shown, directory, advice)
-    elif is_untouched(shown, shown["go"]):
-        lines = [shown["verdict"]["text"], *hint_lines(advice)]
     else:
-        lines = summary_lines(shown, advice)
+        _print_status(shown, directory, git_hosts, verbose=verbose)
+    for problem in unreported(unreported_problems(), report):
+        warn(problem)
+
+
+def _valid_settings(data: Path) -> Config | None:
+    with suppress(UserError):  # The report has the errors in config.toml.
+        return load_settings({"data": str(data)}, show_notices=False)
+    return None
+
+
+def _print_status(report: StatusReport, directory: Path, git_hosts: list[GitHostReport], *, verbose: bool) -> None:
+    advice = next_step(report, directory)
+    if verbose:
+        lines = format_status(report, directory, advice, git_hosts)
+    elif is_untouched(report, report["go"]):
+        lines = [report["verdict"]["text"], *hint_lines(advice)]
+    else:
+        lines = summary_lines(report, advice, git_hosts)
+    if outage := problem_lines(outage_problems(git_hosts)):
+        lines = [*outage, "", *lines]
     lines += _rule_hints(report, directory)
     if "projects" in report:
         lines += not_kept_lines(report["projects"], is_running=report["api"] is not None)
@@ -250,10 +271,12 @@ def next_step(report: StatusReport, data: Path) -> str:
     return f"run `{suggest('on' if go.get('off') else 'team setup')}` to make `go` use it"
 
 
-def format_status(report: StatusReport, data: Path, advice: str = "") -> list[str]:
+def format_status(
+    report: StatusReport, data: Path, advice: str = "", git_hosts: Sequence[GitHostReport] = ()
+) -> list[str]:
     """Format `status --verbose` for a report from `with_verdict`. `advice` goes with the verdict."""
     groups = {
-        "Node": _node_rows(report, data),
+        "Node": [*_node_rows(report, data), *git_host_rows(git_hosts)],
         "Cache": _cache_rows(report),
         "Network": _network_rows(report) if report["api"] else _saved_swarm_rows(report),
         "Traffic (all time)": _traffic_rows(report),
@@ -285,7 +308,6 @@ def _node_rows(report: StatusReport, data: Path) -> list[tuple[str, str]]:
         ("Data directory", str(data)),
         ("Go", go_text(report["go"])),
         *labeled("Private route", route_texts(report)),
-        *git_outage_rows(report),
     ]
 
 

@@ -11,7 +11,7 @@ from p2pmods.node.control.route_table import ControlRequest, route
 if TYPE_CHECKING:
     from p2pmods.base.reports.cli_json_output import SettingReport
     from p2pmods.base.reports.dashboard import LiveReport
-    from p2pmods.base.reports.status import ReachReport
+    from p2pmods.base.reports.status import GitHostsReport, ReachReport
     from p2pmods.node.api.endpoints.services import NodeServices
 
 
@@ -29,6 +29,11 @@ async def _live(node: NodeServices, _request: ControlRequest) -> LiveReport:
 @route("GET", "config", allows_dashboard=True, waits_for_writes=False)
 async def _settings(node: NodeServices, _request: ControlRequest) -> dict[str, SettingReport]:
     return node.config.to_json()
+
+
+@route("GET", "git-hosts", allows_dashboard=True, waits_for_writes=False)
+async def _git_hosts(node: NodeServices, _request: ControlRequest) -> GitHostsReport:
+    return await node.git_hosts.report()
 
 
 @route("POST", "reach", waits_for_writes=False)

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.node.api.bulk_fetch import BulkFetch
     from p2pmods.node.api.dashboard import DashboardKeys
+    from p2pmods.node.api.dashboard_git_hosts import DashboardGitHosts
     from p2pmods.node.api.limits import ApiLimits
     from p2pmods.node.api.share import Share
     from p2pmods.node.control.commands import SwarmControl
@@ -47,6 +48,7 @@ class NodeServices:
     build_cache: BuildCache
     build_cache_subscriber: BuildCacheSubscriber
     dashboard_keys: DashboardKeys
+    git_hosts: DashboardGitHosts
     share: Share | None  # None if the checksum database is disabled
     # Starts a download, given the access, the files to fetch and the files that are already cached.
     bulk_fetch: Callable[[Access, Collection[FileKey], Collection[FileKey]], BulkFetch]

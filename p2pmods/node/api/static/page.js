@@ -81,6 +81,8 @@ const guarded = (work) => async () => {
 let live = null; // the latest response of `live`
 let status = null; // the latest response of `status`
 let teamReports = []; // the teams in the latest response of `teams`
+let gitHosts = { summary: [], attention: [] }; // the latest response of `git-hosts`
+let isCheckingGitHosts = false;
 let byteTotals = null; // keyed by "[packages] from|to ID" and "upstream"; null after the tab was hidden
 let measuredAt = 0; // when `byteTotals` was sampled
 let rates = new Map(); // bytes per second, with the keys of `byteTotals`
@@ -163,6 +165,13 @@ function verdict() {
     hint: `run \`${setup}\` to make \`go\` use it`,
   };
   return { ...status.verdict, attention: [...status.verdict.attention, advice] };
+}
+
+/** Return `base`, led by any outage of a Git host. The page does not learn by itself when that ends. */
+function withGitOutage(base) {
+  if (!gitHosts.attention.length) return base;
+  const text = `Your Git host was down at ${gitHosts.time}. ${base.text}`;
+  return { ...base, ok: false, text, attention: [...gitHosts.attention, ...base.attention] };
 }
 
 /** Return the traffic since the node started, or that of all time if there has been none. */
@@ -252,14 +261,7 @@ function drawSwarms() {
     ...teamNotes(teamReports.find((team) => team.name === name) ?? { invites: [] }),
   ]);
   if (status.go.uses_node && status.go.via_git) {
-    const cases =
-      status.projects?.replication === null || !status.settings.module_cache
-        ? "modules that are not in Go's module cache need"
-        : "plain `go` builds the working tree and the current branch's fetched upstream; " +
-          "for anything else, or after `go clean -modcache`, use";
-    const advice = `${cases} \`${hint("run -- go ...")}\``;
-    const note = el("span", withCode(`If Git is down, ${advice}`));
-    rows.push(["Private route", `via Git for ${status.go.via_git.replaceAll(",", ", ")}`, note]);
+    rows.push(["Private route", `via Git for ${status.go.via_git.replaceAll(",", ", ")}`]);
   } else if (status.go.uses_node && teams().some((team) => team.patterns)) rows.push(["Private route", "via the node"]);
   const open = live.swarms.find((swarm) => !swarm.team);
   if (live.mesh.state === "off") rows.push(["Peer sharing", "off"]);
@@ -274,6 +276,8 @@ function drawSwarms() {
   } else if (!status.open_to.length) rows.push(["Closed to the LAN", "", "Only teammates can connect to this node."]);
   if (status.open_to.length)
     rows.push(["Other clients", "", ...status.open_to.map((who) => `Open to ${who.replaceAll("`", "")}`)]);
+  if (gitHosts.summary.length)
+    rows.push(["Git host", `checked at ${gitHosts.time}`, ...gitHosts.summary, "Reload the page to check again."]);
   fill("swarms", rows, () =>
     rows.map(([name, state, ...details]) =>
       el(
@@ -732,7 +736,7 @@ async function refresh() {
       : "";
   }
   drawState();
-  drawVerdict(verdict());
+  drawVerdict(withGitOutage(verdict()));
   drawHeadline();
   drawSwarms();
   recordTransfers();
@@ -759,6 +763,20 @@ async function poll() {
   }
 }
 
+/** Have the node try the Git hosts. Only a person's action may call this, never a timer. The next poll draws it. */
+async function checkGitHosts() {
+  if (isCheckingGitHosts || document.hidden || !sessionStorage.getItem(STORAGE_KEY)) return;
+  isCheckingGitHosts = true;
+  await guarded(async () => {
+    const report = await get("git-hosts");
+    gitHosts = { ...report, time: new Date().toLocaleTimeString("en-GB", { hour: "2-digit", minute: "2-digit" }) };
+  })();
+  isCheckingGitHosts = false;
+}
+
+document.addEventListener("visibilitychange", checkGitHosts);
+addEventListener("focus", checkGitHosts);
+
 let searchTimer = 0;
 $("search").addEventListener("input", () => {
   clearTimeout(searchTimer);
@@ -774,4 +792,5 @@ addEventListener("hashchange", () => LINK_FRAGMENT.test(location.hash) && locati
 if (LINK_FRAGMENT.test(location.hash)) await redeem();
 if (sessionStorage.getItem(STORAGE_KEY)) {
   poll();
+  checkGitHosts();
 }

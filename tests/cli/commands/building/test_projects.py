@@ -171,7 +171,8 @@ async def test_only_the_module_cache_counts_where_go_bypasses_the_node(machine, 
     ann.goenv.write_text(f"{uses_node}{saved}\n")
     env |= shell
     assert "2 files missing" in (await sandbox.p2pmods("projects", **env)).out
-    assert (await sandbox.p2pmods("check", cwd=project, **env)).out.count("hint:") == 1
+    on_missing_files, _, _ = (await sandbox.p2pmods("check", cwd=project, **env)).out.partition("your Git host")
+    assert on_missing_files.count("hint:") == 1
     verdicts, table = await readiness(sandbox, project, **env)
     assert (verdicts, "get .`" in table) == ([False] * 3, True)
     assert (await sandbox.p2pmods("get", ".", cwd=project, **env)).status == 0

@@ -169,8 +169,7 @@ async def test_the_advice_builds_the_project(machine, host, user, setup):
     (row,) = git_rows(done)
     assert (done.status, "Permission denied" in row["text"]) == (1, True)
     command = re.search("p2pmods ([^`]+)`", row["cure"])[1]
-    await succeeds(ann, *shlex.split(command), cwd=home, **shell)
-    await go(user | {"TOKEN": ""}, "build", "./...")
+    await succeeds(ann, *shlex.split(command), "go", "build", "./...", cwd=home, **shell)
 
 
 def test_goproxy_direct_needs_the_hosts_of_all_modules(user):

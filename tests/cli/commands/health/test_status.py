@@ -272,25 +272,9 @@ def test_either_private_route_is_healthy_and_explained(tmp_path, gonoproxy: str,
     assert go["via_git"] == via_git
     assert running(go=go)["verdict"] == running()["verdict"]
     text = "\n".join(summary(running(go=go)))
-    assert (f"{via_git} (via Git" in text) == ("run -- go" in text) == bool(via_git)
+    assert (f"{via_git} (via Git" in text) == bool(via_git)
     assert ("via the node" in text) == (via_git != "corp.example")
-    outage = running(go=go, upstream={"state": "offline"})["verdict"]["attention"][0]
-    for limit in ("working tree", "current branch", "go clean -modcache"):
-        assert (limit in outage["hint"]) == (limit in text) == bool(via_git)
-
-
-def test_fetched_commits_are_not_promised_if_nothing_fills_the_module_cache(tmp_path) -> None:
-    settings = GoSettings({"GOENV": "off", "GOPROXY": API, "GOPRIVATE": "corp.example"})
-    counts = dict.fromkeys(("count", "ready", "announced", "partial", "single"), 0)
-    projects = {**counts, "min_copies": None, "min_online": None, "replication": None}
-    text = "\n".join(summary(running(go=go_status(tmp_path, settings, running()), projects=projects)))
-    assert "run -- go" in text
-    assert "plain `go`" not in text
-
-
-def test_fetched_commits_are_not_promised_if_the_module_cache_is_off() -> None:
-    go = {**running()["go"], "via_git": "corp.example"}
-    assert "plain `go`" not in "\n".join(summary(running(go=go, settings={"module_cache": False})))
+    assert "run --" not in text, "only an outage calls for that advice"
 
 
 DOWN = {"state": "offline", "unreachable": ["proxy.example"], "has_worked": True}
