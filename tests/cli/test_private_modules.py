@@ -122,7 +122,10 @@ async def test_run_sets_gonoproxy_and_gonosumdb_for_team_patterns(
     before = await office.run("run", "--", sys.executable, "-c", show, **shell)
     assert before.out.split() == [shell.get("GONOPROXY", "None"), shell.get("GONOSUMDB", "None")]
     await office.create_team("corp.example")
-    assert (await office.run("run", "--", sys.executable, "-c", show, **shell)).out == f"{expected}\n"
+    in_ci = await office.run("run", "--", sys.executable, "-c", show, **shell, CI="true")
+    assert in_ci.out == f"{expected}\n"
+    on_workstation = await office.run("run", "--", sys.executable, "-c", show, **shell)
+    assert on_workstation.out.replace("none, ", "none ") == in_ci.out  # `go` ignores an empty pattern.
 
 
 @pytest.mark.go

@@ -32,6 +32,14 @@ class ServedReport(TypedDict):
     private: list[str]  # the private ones among the paths
 
 
+class PrivateModulesReport(TypedDict):
+    """The response to `GET private`."""
+
+    patterns: list[str]  # those whose paths the node sends to no proxy, even for a command that it cannot inspect
+    paths: list[str]  # private module paths in the store
+    projects: list[tuple[str, str]]  # a private module path, and the directory of a known project that may have it
+
+
 class FailedDownload(TypedDict):
     """A request of one command that failed. A failure that the command itself detects has no optional keys."""
 

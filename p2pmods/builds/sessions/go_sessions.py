@@ -55,6 +55,7 @@ from p2pmods.go.gocmd.download_settings import DownloadSettings
 from p2pmods.go.gocmd.intent import Intent
 from p2pmods.go.gocmd.project import read_sums
 from p2pmods.go.gocmd.release import release_of
+from p2pmods.go.gocmd.routing import OWN_GONOPROXY, ROUTED, with_own_gonoproxy
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gocmd.upgrades import NO_UPGRADES, Upgrades
 from p2pmods.go.gomod.h1 import GoSum
@@ -426,7 +427,9 @@ class GoSessions:
             )
             session.private = run_session.private
             # Set by `p2pmods run`; it does not mean that every path may be sent to proxies.
-            if settings.get("GONOPROXY") == "none":
+            if settings.get("GONOPROXY") == ROUTED and OWN_GONOPROXY in command.environment:
+                settings["GONOPROXY"] = GoSettings(with_own_gonoproxy(command.environment)).get("GONOPROXY")
+            elif settings.get("GONOPROXY") in ("none", ROUTED):
                 settings["GONOPROXY"] = GoSettings(parent_environ).get("GONOPROXY")
         if command.environment is not self._environ:
             session.has_environment = command.environment is not parent_environ

@@ -1,14 +1,15 @@
-"""Read the source tree of a module to publish: the last commit of a Git repository, or a plain directory."""
+"""Read the source tree of a module to publish: a commit of a Git repository, or a plain directory."""
 
 from __future__ import annotations
 
 import io
 import os
+import re
 import subprocess
 import tarfile
 import tempfile
 import time
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import IO, TYPE_CHECKING, Final, Protocol
 
 from p2pmods.base.errors import UserError, printable
@@ -16,8 +17,9 @@ from p2pmods.base.system.files import open_for_reading
 from p2pmods.base.system.programs import invocation, run_captured
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.output import plural
+from p2pmods.go.gomod import semver
+from p2pmods.go.gomod.modfile import parse_go_mod
 from p2pmods.go.gomod.paths import split_path_version
-from p2pmods.go.gomod.semver import pseudo_version_base
 from p2pmods.go.gomod.zipfiles import SourceFile
 
 if TYPE_CHECKING:
@@ -26,6 +28,7 @@ if TYPE_CHECKING:
 
 GIT_TIMEOUT: Final = 120.0  # Seconds. `git status` is slow on a huge tree with a cold disk cache.
 _RFC3339: Final = "%Y-%m-%dT%H:%M:%SZ"
+_COMMIT_HASH: Final = re.compile("[0-9a-f]{7,64}")
 _GO_MOD: Final = b"go.mod"
 _LICENSE: Final = b"LICENSE"
 _OTHER_VCS_MARKERS: Final = (".hg", ".svn", ".bzr", ".fslckout")
@@ -61,14 +64,14 @@ class ModuleTree(Protocol):
         """Raise UserError unless `go` would accept this pseudo-version for the tree."""
 
 
-def open_tree(directory: Path) -> ModuleTree:
-    """Return the source tree of the module in `directory`. Raises UserError if it cannot be published."""
+def open_tree(directory: Path, version: str = "") -> ModuleTree:
+    """Return the source tree for `version` of the module in `directory`. Raises UserError if there is none."""
     if not directory.is_dir():
         raise UserError(f"{directory}: no such directory")
     directory = directory.resolve()
     for ancestor in (directory, *directory.parents):
         if (ancestor / ".git").exists():
-            return GitTree(directory)
+            return GitTree(directory, version)
         other = next((name for name in _OTHER_VCS_MARKERS if (ancestor / name).exists()), None)
         if other is not None:
             raise UserError(
@@ -119,20 +122,79 @@ class DirectoryTree:
 
 
 class GitTree:
-    """A module in a Git repository, read as cmd/go reads it (modfetch.codeRepo.Zip): only committed files count."""
+    """A module in a Git repository, read as cmd/go reads it (modfetch.codeRepo.Zip): only committed files count.
 
-    def __init__(self, directory: Path) -> None:
+    It has the commit that `wanted` names, which is a version or a commit hash. If the repository has no such tag or
+    commit, `is_named` is false, and it has the last commit.
+    """
+
+    def __init__(self, directory: Path, wanted: str = "") -> None:
         self._directory = directory
-        self._commit, seconds = self._git("log", "-1", "--no-show-signature", "--format=%H %ct").decode().split()
+        self._prefix = self._git("rev-parse", "--show-prefix").removesuffix(b"\n")
+        named = self._find_commit(wanted)
+        self.is_named = named is not None
+        log = self._git("log", "-1", "--no-show-signature", "--format=%H %ct", named or "HEAD", "--")
+        self._commit, seconds = log.decode().split()
         self._commit_time = time.gmtime(int(seconds))
         self.time = time.strftime(_RFC3339, self._commit_time)
-        self._check_clean()
-        self._prefix = self._git("rev-parse", "--show-prefix").removesuffix(b"\n")
+        if named is None:
+            self._check_clean()
         self.files = self._list(f"{self._commit}:{os.fsdecode(self._prefix.rstrip(b'/'))}")
         self._license = (
             [] if not self._prefix or any(file.name == _LICENSE for file in self.files) else self._root_license()
         )
         self.files += self._license
+
+    @property
+    def other_commit(self) -> str | None:
+        """The abbreviated hash of the commit, or None if it is the one that is checked out."""
+        return None if self._resolve("HEAD") == self._commit else self._commit[:12]
+
+    def _find_commit(self, wanted: str) -> str | None:
+        if semver.is_valid(wanted) and not semver.is_pseudo_version(wanted):
+            return self._resolve(f"refs/tags/{self._tag_prefix(semver.major(wanted))}{wanted}")
+        digits = wanted.rpartition("-")[2]
+        commit = self._resolve(digits) if _COMMIT_HASH.fullmatch(digits) else None
+        return commit if commit and commit.startswith(digits) else None  # A branch may be named like a hash.
+
+    def _resolve(self, revision: str) -> str | None:
+        with suppress(UserError):
+            return self._git("rev-parse", "--verify", "--quiet", f"{revision}^{{commit}}").decode().strip()
+        return None
+
+    def _tag_prefix(self, major: str) -> str:
+        """Return the module's directory as its tags spell it, which omits a last element such as `v2/`."""
+        prefix = f"/{os.fsdecode(self._prefix)}"
+        if major not in ("v0", "v1") and prefix.endswith(f"/{major}/"):
+            prefix = prefix.removesuffix(f"{major}/")
+        return prefix.removeprefix("/")
+
+    def find_version(self) -> str:
+        """Return the commit's highest tag, or else its pseudo-version, as `go` chooses them. Raises UserError."""
+        path = parse_go_mod(self.read_go_mod()).module_path
+        major = (split_path_version(path) or ("", ""))[1].lstrip("/.")
+        if tag := self._highest_tag("--points-at", major):
+            return tag
+        base = self._highest_tag("--merged", major)
+        if base is None:
+            return f"{major or 'v0'}.0.0-{self._stamp}"
+        if semver.prerelease(base):
+            return f"{base}.0.{self._stamp}"
+        minor, _, patch = base.rpartition(".")
+        return f"{minor}.{int(patch) + 1}-0.{self._stamp}"
+
+    def _highest_tag(self, relation: str, major: str) -> str | None:
+        prefix = self._tag_prefix(major)
+        tags = os.fsdecode(self._git("tag", "--no-column", relation, self._commit, "--list")).splitlines()
+        names = [tag.removeprefix(prefix) for tag in tags if tag.startswith(prefix)]
+        versions = [name for name in names if name == semver.canonical(name) and not semver.is_pseudo_version(name)]
+        majors = (major,) if major else ("v0", "v1")
+        return max((name for name in versions if semver.major(name) in majors), key=semver.sort_key, default=None)
+
+    @property
+    def _stamp(self) -> str:
+        """The end of the commit's pseudo-versions."""
+        return f"{time.strftime('%Y%m%d%H%M%S', self._commit_time)}-{self._commit[:12]}"
 
     def _check_clean(self) -> None:
         changed = self._git("status", "--porcelain", "-z", "--no-renames", "--ignore-submodules=all", "--", ".")
@@ -215,12 +277,13 @@ class GitTree:
 
     def check_pseudo_version(self, path: str, version: str) -> None:
         """Validate a pseudo-version as modfetch.codeRepo.validatePseudoVersion does."""
-        stamp = f"{time.strftime('%Y%m%d%H%M%S', self._commit_time)}-{self._commit[:12]}"
+        stamp = self._stamp
+        commit = "its commit" if self.is_named else "the last commit"
         if not version.endswith(stamp):
             raise UserError(
-                f"pseudo-version {version} does not match the last commit\nhint: use a version that ends in {stamp}"
+                f"pseudo-version {version} does not match {commit}\nhint: use a version that ends in {stamp}"
             )
-        base = pseudo_version_base(version)
+        base = semver.pseudo_version_base(version)
         if not base:
             if version.startswith("v1.") and (split_path_version(path) or ("", ""))[1] == "":
                 raise UserError(
@@ -228,17 +291,14 @@ class GitTree:
                     f"\nhint: use v0.0.0-{stamp}"
                 )
             return
-        major = (split_path_version(path) or ("", ""))[1].strip("/")
-        directory = os.fsdecode(self._prefix).rstrip("/")
-        directory = "" if directory == major else directory.removesuffix(f"/{major}")
-        tag = f"{directory}/{base}" if directory else base
+        tag = f"{self._tag_prefix(semver.major(base))}{base}"
         if self._git("tag", "--points-at", self._commit, "--list", tag):
             raise UserError(f"invalid pseudo-version {version}: the commit is tagged {tag}\nhint: publish {base}")
         try:
             self._git("merge-base", "--is-ancestor", f"refs/tags/{tag}", self._commit)
         except UserError as error:
             raise UserError(
-                f"invalid pseudo-version {version}: no tag {tag} precedes the last commit"
+                f"invalid pseudo-version {version}: no tag {tag} precedes its commit"
                 "\nhint: fetch missing tags with `git fetch --tags`, or choose another version"
             ) from error
 

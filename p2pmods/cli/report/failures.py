@@ -28,9 +28,17 @@ _DURATION: Final = re.compile(r"\b[0-9.]+ (?:s|min)\b")  # Varies between equal 
 
 
 def failure_lines(
-    failures: Sequence[FailedDownload], *, action: str = "download", limit: int = MAX_CAUSES, is_offline: bool = False
+    failures: Sequence[FailedDownload],
+    *,
+    action: str = "download",
+    limit: int = MAX_CAUSES,
+    is_offline: bool = False,
+    advice: Sequence[str] = (),
 ) -> list[str]:
-    """Return the lines of the report. Modules that failed for the same cause share one entry."""
+    """Return the lines of the report. Modules that failed for the same cause share one entry.
+
+    `advice` comes before that of the failures, and replaces the general advice.
+    """
     groups: dict[tuple[str, ...], list[FailedDownload]] = {}
     for failure in _one_per_module(failures):
         key = tuple(_DURATION.sub("", text) for text in (_cause(failure), *_source_responses(failure)))
@@ -48,7 +56,7 @@ def failure_lines(
             lines.append(f"  same error for {names}")
     if hidden := sum(map(len, list(groups.values())[limit:])):
         lines.append(f"p2pmods: … and {plural(hidden, 'more failure')}")
-    return lines + [f"hint: {advice}" for advice in _advice(failures, is_offline=is_offline)]
+    return lines + [f"hint: {text}" for text in _advice(failures, advice, is_offline=is_offline)]
 
 
 def missing_text(failures: Sequence[FailedDownload]) -> str:
@@ -100,10 +108,10 @@ def _source_responses(failure: FailedDownload) -> list[str]:
     return [f"{printable(source)}: {printable(reason, 500)}" for source, reason in failure.get("tried", ())]
 
 
-def _advice(failures: Sequence[FailedDownload], *, is_offline: bool) -> list[str]:
-    """Return the advice that came with the failures, or else general advice for the first one."""
+def _advice(failures: Sequence[FailedDownload], own: Sequence[str], *, is_offline: bool) -> list[str]:
+    """Return `own` and the advice that came with the failures, or else general advice for the first one."""
     supplied = (failure.get("advice") or Problem.parse(failure["reason"]).hint for failure in failures)
-    specific = dict.fromkeys(printable(advice, 500) for advice in supplied if advice)
+    specific = dict.fromkeys([*own, *(printable(advice, 500) for advice in supplied if advice)])
     first = next((failure for failure in _one_per_module(failures) if "verdict" in failure), None)
     if specific or first is None:
         return list(specific)[:MAX_CAUSES]

@@ -12,6 +12,8 @@ from p2pmods.cli.terminal.output import FailureLine, duration, first_few, plural
 from p2pmods.node.control.outage import OLD_ANSWER_HINT, old_answer_lines
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
     from p2pmods.base.reports.sessions import (
         DownloadSummary,
         FailedDownload,
@@ -36,11 +38,16 @@ MAX_HIDDEN_NAMED: Final = 5  # Maximum number of versions that are named as hidd
 
 
 def summary_lines(
-    report: SessionReport, status: int = 0, *, fresh: bool = False, is_offline: bool = False
+    report: SessionReport,
+    status: int = 0,
+    *,
+    fresh: bool = False,
+    is_offline: bool = False,
+    advise: Callable[[Sequence[FailedDownload]], list[str]] = lambda _failures: [],
 ) -> list[str]:
     """Return the lines to print after a command exits with `status`.
 
-    `fresh` means that its module cache was empty.
+    `fresh` means that its module cache was empty. `advise` returns the hints for a command that has failed.
     """
     held_back = cooldown_text(report)
     lines = [f"p2pmods: {held_back}"] if held_back else []
@@ -51,13 +58,17 @@ def summary_lines(
         return [*lines, f"p2pmods: {downloads or f'no modules downloaded{advice}'}"]
     if status in _SIGNAL_STATUSES:
         text = f"interrupted after downloading {downloads}" if downloads else "interrupted, no modules downloaded"
-    elif report["missing"]:
-        return [*lines, *failure_lines(_missing(report), is_offline=is_offline)]
+        return [*lines, FailureLine(f"p2pmods: {text}")]
+    if missing := _missing(report):
+        return [*lines, *failure_lines(missing, is_offline=is_offline, advice=advise(missing))]
+    hints = [f"hint: {text}" for text in advise([])]
+    if hints:  # `go` may have failed to download from Git.
+        text = "the command failed"
     elif downloads:
         text = f"the command failed, but its downloads succeeded: {downloads}"
     else:
         text = "the command failed (no download errors)"
-    return [*lines, FailureLine(f"p2pmods: {text}")]
+    return [*lines, FailureLine(f"p2pmods: {text}"), *hints]
 
 
 def _old_answer_warnings(report: SessionReport) -> list[str]:

@@ -25,6 +25,8 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import FailureVerdict, NotFound
+from p2pmods.base.suggested_commands import suggest
+from p2pmods.go.gomod.version_query import is_list_query, may_move
 from p2pmods.proxy.fetch.query_keys import LATEST, LIST, query_of, request_name
 from p2pmods.proxy.ingest.fetch_result import FetchFailed, failure_verdict
 from p2pmods.sources.upstream.errors import (
@@ -38,6 +40,8 @@ from p2pmods.sources.upstream.errors import (
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from p2pmods.base.errors import SourceError
     from p2pmods.go.gocmd.upgrades import Upgrades
 
@@ -108,6 +112,23 @@ def objection_to(old: OldAnswer, upgrades: Upgrades | None, *, is_complete: bool
         advice = f"try again later, or request the version {old.version}"
         return FetchFailed(name, FailureVerdict.UNAVAILABLE, tried, summary, advice)
     return None
+
+
+def is_unresolved_branch(query_key: str, failure: FetchFailed) -> bool:
+    """Return whether a request for a branch has failed because the host is down, and there is no old answer."""
+    is_branch = query_key not in (LIST, LATEST) and may_move(query_key) and not is_list_query(query_key)
+    return is_branch and failure.verdict is FailureVerdict.UNAVAILABLE and not failure.policy
+
+
+def with_newest_version(failure: FetchFailed, path: str, available: Sequence[str]) -> FetchFailed:
+    """Return the failure for a branch, with the advice to request the last of the sorted `available` versions."""
+    if not available:
+        return failure
+    summary = failure.summary or "only the Git host can resolve this branch"
+    advice = (
+        f"request the newest available version instead, as in `{suggest(f'run -- go get {path}@{available[-1]}')}`"
+    )
+    return FetchFailed(failure.name, failure.verdict, failure.tried, summary, advice)
 
 
 def _has_lost_access(old: OldAnswer) -> bool:

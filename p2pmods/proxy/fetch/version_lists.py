@@ -56,7 +56,14 @@ from p2pmods.go.gomod.version_query import is_list_query, may_move, names_versio
 from p2pmods.go.gomod.zipdirectory import read_directory
 from p2pmods.proxy.fetch.abandoned_queries import AbandonedQueries
 from p2pmods.proxy.fetch.cache_contents import listed_kind
-from p2pmods.proxy.fetch.old_answers import AccessLost, OldAnswer, PastAccess, objection_to
+from p2pmods.proxy.fetch.old_answers import (
+    AccessLost,
+    OldAnswer,
+    PastAccess,
+    is_unresolved_branch,
+    objection_to,
+    with_newest_version,
+)
 from p2pmods.proxy.fetch.query_keys import LATEST, LIST, key_of, query_of, request_name
 from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.fetch.upstream_history import UpstreamHistory, listed_versions
@@ -316,12 +323,15 @@ class VersionLists:
 
     async def _newest_complete(self, path: str) -> str | None:
         """Return the newest version that may be used and whose zip is available. Raises StoreError."""
+        return latest_of(await self._complete_versions(path))
+
+    async def _complete_versions(self, path: str) -> set[str]:
         versions = {
             *await trio.to_thread.run_sync(self._local_files.complete_versions, path),
             *await self._remote_versions(path, kind=FileKind.ZIP),
         }
         known = await self._without_dropped(path, await self._find_known(path, versions))
-        return latest_of(versions.intersection(known.versions))
+        return versions.intersection(known.versions)
 
     async def _get(
         self, path: str, query_key: str, request: UpstreamQuery, upgrades: Upgrades | None, *, cached_only: bool
@@ -383,7 +393,7 @@ class VersionLists:
             if isinstance(cause, AccessDenied) and is_decisive and not failure.policy:
                 await self._check_access(path, query_key, cause)
             if not isinstance(cause, Unresponsive) or timeout == math.inf or await is_redundant_probe(path):
-                raise
+                raise await self._suggest_version(path, query_key, failure) from None
             return None
         if isinstance(cause, Unresponsive) and cause.host and timeout >= SILENCE_TIMEOUT:
             repeat = partial(self._from_upstream, path, query_key, request, MAX_SILENCE_TIMEOUT)
@@ -394,6 +404,12 @@ class VersionLists:
         if not is_decisive:  # No rule applies, so the other facts are not needed.
             return replace(response, old=OldAnswer(path, query_key, cause, version, version))
         return replace(response, old=await self._describe_old(path, query_key, cause, version))
+
+    async def _suggest_version(self, path: str, query_key: str, failure: FetchFailed) -> FetchFailed:
+        if not is_unresolved_branch(query_key, failure) or self._privacy.counts_as_public(path):
+            return failure
+        available = await trio.to_thread.run_sync(sort_versions, await self._complete_versions(path))
+        return with_newest_version(failure, path, available)
 
     async def _check_access(self, path: str, query_key: str, cause: AccessDenied) -> None:
         """Raise AccessLost if that explains the failure of a request to which there is no old answer."""

@@ -15,7 +15,7 @@ from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags
 from p2pmods.cli.commands.building.run_child import execute, find_program
-from p2pmods.cli.commands.building.run_private import needs_private_copies
+from p2pmods.cli.commands.building.run_private import PrivateRoute, starts_no_program
 from p2pmods.cli.commands.building.run_refusals import RefusalGuard
 from p2pmods.cli.options import complete_files, with_settings
 from p2pmods.cli.report.mesh import unreachable_lines
@@ -45,7 +45,6 @@ PROGRESS_DELAY: Final = 1.5  # Seconds before the progress line appears below th
 _ERRORS_AS_DATA_FLAGS: Final = frozenset(
     {"-e", "-json"}
 )  # With these flags, `go` prints the node's errors and continues.
-_COMMANDS_THAT_RUN_PROGRAMS: Final = frozenset({"run", "test", "tool", "generate"})  # Subcommands of `go`.
 
 
 @click.argument("command", metavar="CMD...", nargs=-1, required=True, shell_complete=complete_files)
@@ -67,8 +66,9 @@ def run(flags: Mapping[str, object], command: Sequence[str], *, fresh: bool) -> 
     go = GoCommand(Path(), command[1:] if is_go else (), os.environ)
     go.directory /= go.flags.get("C", "")
     project = _project(go)
-    with leased_node(flags) as node, _module_cache(fresh=fresh) as changes:
-        _warn_of_unset_team(node, data_directory_from_flags(flags))
+    with leased_node(flags) as node, _module_cache(fresh=fresh) as changes, contextlib.ExitStack() as cleanup:
+        data = data_directory_from_flags(flags)
+        _warn_of_unset_team(node, data)
         is_policy_unknown = _wait_for_policies(node)
         session = open_session(
             node,
@@ -83,26 +83,26 @@ def run(flags: Mapping[str, object], command: Sequence[str], *, fresh: bool) -> 
             # Otherwise `go` would print the same explanation before the summary, once for each file.
             reports_failures=is_go and not _ERRORS_AS_DATA_FLAGS.intersection(command),
         )
+        own_environ = {**os.environ, **changes}
+        route = PrivateRoute(session, go if is_go else None, project, own_environ, data=data, cleanup=cleanup)
         changes |= session.go_variables(os.environ)
-        # `go` would contact version control for private modules. Without any, GONOPROXY must stay unset, because
-        # every value of it changes how `go` queries replaced modules.
-        if is_offline and DownloadSettings.of(go.settings).no_proxy.text:
-            changes["GONOPROXY"] = "none"
-        is_go_only = is_go and go.name not in _COMMANDS_THAT_RUN_PROGRAMS
-        # Another program could set GOPROXY, and would then send the private paths to that proxy.
-        if is_go_only and project and needs_private_copies(session, project, {**os.environ, **changes}):
-            changes["GONOPROXY"] = "none"
+        # Offline, `go` would contact version control for private modules. Without any, GONOPROXY must stay unset,
+        # because every value of it changes how `go` queries replaced modules.
+        is_routed = "GONOPROXY" in changes or (is_offline and bool(DownloadSettings.of(go.settings).no_proxy.text))
+        launcher, variables = route.prepare(program, is_routed=is_routed)
+        changes |= variables
+        is_go_only = is_go and starts_no_program(go)
         interrupts: list[int] = []
         progress_text = SessionProgressText(" ".join([Path(program).stem, *command[1:2]]), session, always=is_go_only)
         environ = {**os.environ, **changes, "GOPROXY": session.url}
         guard = RefusalGuard(node, go, project, environ, is_go_only=is_go_only)
         with reporting_outage(session), live_text(progress_text, BottomRow, delay=PROGRESS_DELAY):
             refusal = guard.check_before(program)
-            status = 1 if refusal else execute(program, command, environ | guard.variables, interrupts.append)
+            status = 1 if refusal else execute(launcher, command, environ | guard.variables, interrupts.append)
         was_interrupted = status != 0 and interrupts  # `go` exits with 1 when it is interrupted.
         outcome = 128 + interrupts[0] if was_interrupted else status
         lines = _end_session(
-            session, outcome, fresh=fresh, is_offline=is_offline, keep_for_descendants=not is_go_only
+            session, route, outcome, fresh=fresh, is_offline=is_offline, keep_for_descendants=not is_go_only
         )
         if is_policy_unknown:  # The reason may have scrolled far away.
             lines.append("p2pmods: warning: the modules were not checked against the team's policy")
@@ -115,7 +115,13 @@ def run(flags: Mapping[str, object], command: Sequence[str], *, fresh: bool) -> 
 
 
 def _end_session(
-    session: ProxySession, status: int, *, fresh: bool, is_offline: bool, keep_for_descendants: bool
+    session: ProxySession,
+    route: PrivateRoute,
+    status: int,
+    *,
+    fresh: bool,
+    is_offline: bool,
+    keep_for_descendants: bool,
 ) -> list[str]:
     """End the session and return the summary, or the report of what could not be downloaded."""
     try:
@@ -123,7 +129,7 @@ def _end_session(
             report = session.end(keep_for_descendants=keep_for_descendants)
     except UserError as error:
         return f"p2pmods: warning: cannot get the download summary: {error}".splitlines()
-    return summary_lines(report, status, fresh=fresh, is_offline=is_offline)
+    return summary_lines(report, status, fresh=fresh, is_offline=is_offline, advise=route.advise)
 
 
 def _warn_of_unset_team(node: RunningNode, data: Path) -> None:

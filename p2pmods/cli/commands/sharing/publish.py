@@ -16,7 +16,7 @@ from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags
 from p2pmods.cli.modules.make_zip import module_zip
-from p2pmods.cli.modules.source_tree import open_tree
+from p2pmods.cli.modules.source_tree import GitTree, open_tree
 from p2pmods.cli.options import complete_files, json_option, with_settings
 from p2pmods.cli.terminal.output import echo, echo_command, echo_json, warn
 from p2pmods.config.settings.load import load_offline, load_private
@@ -45,9 +45,9 @@ _UPLOAD_ROUTE: Final = "/api/packages/-/go/upload"
 def publish(
     flags: Mapping[str, object], version: str | None, directory: Path, *, is_public: bool, token: bool, as_json: bool
 ) -> None:
-    """Builds a module zip from the last commit in DIR (default: the current directory) and adds it to the node's
-    cache as VERSION. Its hash is the same as if you had pushed the tag. The module path must be private, for example
-    through GOPRIVATE.
+    """Builds a module zip from the Git clone in DIR (default: the current directory) and adds it to the node's cache
+    as VERSION. It uses the tag or commit that VERSION names, or else the last commit. Its hash is the same as if you
+    had pushed the tag. The module path must be private, for example through GOPRIVATE.
 
     Examples:
       p2pmods publish v1.2.3
@@ -60,7 +60,7 @@ def publish(
         raise UsageError(f"missing argument VERSION\nhint: specify a version, as in `{suggest('publish v1.2.3')}`")
     private = load_private(flags, os.environ)
     is_offline = load_offline(flags, os.environ)
-    tree = open_tree(directory)
+    tree = open_tree(directory, version)
     with module_zip(tree, version) as (_, file), leased_node(flags) as node:
         session = open_session(node, None, None, private, is_offline=is_offline)
         go_mod = hash_go_mod(tree.read_go_mod())
@@ -72,7 +72,7 @@ def publish(
     if as_json:
         echo_json(report)
     else:
-        _print_result(report)
+        _print_result(report, tree.other_commit if isinstance(tree, GitTree) else None)
 
 
 def _user() -> str:
@@ -82,9 +82,11 @@ def _user() -> str:
         return "somebody"
 
 
-def _print_result(report: PublishReport) -> None:
+def _print_result(report: PublishReport, other_commit: str | None) -> None:
     name = printable(f"{report['module']}@{report['version']}", 500)
     echo(f"Published {name}." if report["new"] else f"{name} is already published with the same content.")
+    if other_commit:
+        echo(f"It has the files of commit {other_commit}, which the version names, and not those of HEAD.")
     if not report["public"]:
         echo("Until you push the tag, it needs `p2pmods run` wherever `go` gets private modules from Git.")
     if report["public"]:

@@ -17,8 +17,9 @@ from p2pmods.base.problems import NO_SUCH_SESSION
 from p2pmods.builds.projects.known.registry import BuildSettings
 from p2pmods.builds.projects.project_read_threads import read_all
 from p2pmods.builds.projects.requirements.needs import reported_needs
-from p2pmods.config.values.private_lists import has_sumdb_mark
+from p2pmods.config.values.private_lists import has_sumdb_mark, narrow
 from p2pmods.go.gocmd.release import GoRelease, selected_release
+from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.request_body import Body, rejecting_value_errors
 from p2pmods.node.control.route_table import ControlRequest, UnknownResource, route
 from p2pmods.proxy.fetch.prefetch_plan import PrefetchPlan, project_files
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.reports.sessions import (
         OpenedSession,
+        PrivateModulesReport,
         ProgressReport,
         ProviderCounts,
         ServedReport,
@@ -129,6 +131,27 @@ async def _served(node: NodeServices, request: ControlRequest) -> ServedReport:
     return {
         "files": files,
         "private": sorted({path for path, *_ in files if not node.privacy.counts_as_public(path)}),
+    }
+
+
+@route("GET", "private")
+async def _private(node: NodeServices, _request: ControlRequest) -> PrivateModulesReport:
+    return await trio.to_thread.run_sync(_describe_private_modules, node)
+
+
+def _describe_private_modules(node: NodeServices) -> PrivateModulesReport:
+    privacy = node.privacy
+    known = privacy.to_json()
+    # An earlier command's `*` does not protect the paths of a later one.
+    patterns = narrow(Patterns(",".join([known["patterns"], *known["shells"]]))).text.split(",")
+    paths = []
+    with suppress(StoreError):
+        paths = node.commands.store.file_rows.paths()
+    projects = [(path, project.directory) for project in node.projects.known() for path in project.location.modules]
+    return {
+        "patterns": [pattern for pattern in patterns if pattern and not privacy.may_ask_proxy(pattern)],
+        "paths": [path for path in paths if not privacy.may_ask_proxy(path)],
+        "projects": [(path, directory) for path, directory in projects if not privacy.counts_as_public(path)],
     }
 
 

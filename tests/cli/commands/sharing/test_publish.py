@@ -61,7 +61,7 @@ def repository(home: Path) -> Path:
 
 
 def published_h1(directory: Path, version: str) -> str:
-    with module_zip(open_tree(directory), version) as (module, file):
+    with module_zip(open_tree(directory, version), version) as (module, file):
         size = os.fstat(file.fileno()).st_size
         return check_module_zip(module, size, lambda at, length: os.pread(file.fileno(), length, at)).h1
 
@@ -189,7 +189,7 @@ def test_module_that_go_would_reject_is_refused_with_a_reason(repository: Path, 
     assert reason in result.err
 
 
-def test_pseudo_version_must_match_the_last_commit(repository: Path) -> None:
+def test_pseudo_version_must_match_its_commit(repository: Path) -> None:
     env = {"TZ": "UTC"}
     stamp = subprocess.run(
         ["git", "log", "-1", "--date=format-local:%Y%m%d%H%M%S", "--format=%cd-%H"],
@@ -200,9 +200,8 @@ def test_pseudo_version_must_match_the_last_commit(repository: Path) -> None:
         assert reason in p2pmods_in_process("publish", version, cwd=repository).err
     tagged(repository)
     assert "is tagged v1.0.0" in p2pmods_in_process("publish", f"v1.0.1-0.{stamp}", cwd=repository).err
-    write(repository, {"more.go": "package lib\n"})
-    commit(repository)
-    assert "does not match the last commit" in p2pmods_in_process("publish", f"v1.0.1-0.{stamp}", cwd=repository).err
+    other_time = f"v0.0.0-19{stamp[2:]}"
+    assert "does not match its commit" in p2pmods_in_process("publish", other_time, cwd=repository).err
 
 
 def test_directory_outside_a_repository_is_published_as_it_is(home: Path) -> None:
