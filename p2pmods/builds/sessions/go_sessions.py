@@ -452,6 +452,8 @@ class GoSessions:
                     program=program,
                     is_listed=partial(_is_listed, ref(session), version=None),
                 )
+                if run_session is not None and run_session.client_env is not None:
+                    session.client_env.silent_hosts = run_session.client_env.silent_hosts
         return session, command, program, parent_editor(process)
 
     def _load_project(

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os
 import re
+import time
 from contextlib import suppress
 from functools import cached_property
 from itertools import islice
@@ -170,10 +171,15 @@ class PrivateRoute:
             return []
         from p2pmods.sources.upstream.vcs.host_check import check_hosts, first_path_by_host
 
+        started = time.monotonic()
         with waiting("checking the Git host"):
             tried = islice(first_path_by_host(paths).values(), MAX_CHECKED_HOSTS)
             reports = check_hosts(tried, self._environ, HOST_CHECK_TIMEOUT)
-        return [report["host"] for report in reports if report["state"] == "down"]
+        hosts = [report["host"] for report in reports if report["state"] == "down"]
+        if hosts and time.monotonic() - started >= HOST_CHECK_TIMEOUT:
+            with suppress(UserError):  # The session has ended, or the node is an older one.
+                self._session.node.post(f"silent-hosts/{self._session.token}", {"hosts": hosts})
+        return hosts
 
     def _private_targets(self) -> list[str]:
         targets = () if self._go is None else self._go.targets
@@ -239,7 +245,8 @@ class PrivateRoute:
             return []
         from p2pmods.cli.modules.publish_advice import publish_advice
 
-        return publish_advice(names, self._node_report["projects"], self._project and self._project.sums)
+        sums = None if self._project is None else self._project.sums
+        return publish_advice(names, self._node_report["projects"], sums)
 
     def _bypass_advice(self) -> list[str]:
         down = f"{printable(', '.join(self._down_hosts))} is down"

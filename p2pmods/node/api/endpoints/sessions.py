@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -44,6 +44,8 @@ if TYPE_CHECKING:
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.go.gomod.patterns import PathMatcher
     from p2pmods.node.api.endpoints.services import NodeServices
+
+MAX_SILENT_HOSTS: Final = 100
 
 
 @route("POST", "sessions", waits_for_writes=False)
@@ -132,6 +134,18 @@ async def _served(node: NodeServices, request: ControlRequest) -> ServedReport:
         "files": files,
         "private": sorted({path for path, *_ in files if not node.privacy.counts_as_public(path)}),
     }
+
+
+@route("POST", "silent-hosts", waits_for_writes=False)
+async def _record_silent_hosts(node: NodeServices, request: ControlRequest) -> object:
+    """Record the Git hosts that have not answered the session's command.
+
+    The node cannot tell a host that accepts a connection and then hangs from one that packs a large repository.
+    """
+    hosts = frozenset(map(str, request.body.entries("hosts", MAX_SILENT_HOSTS)))
+    if (client_env := _find(node, request.rest).client_env) is not None:
+        client_env.silent_hosts = hosts
+    return {}
 
 
 @route("GET", "private")

@@ -301,7 +301,7 @@ class VersionControl:
             self._check_reachable(self._reachability_for(path, None), path)
             with _left_to_command():
                 await self._run_checked(path, partial(self._host_guard.check, path))
-        elif client_env.reachability.begin_attempt(path, now=started):
+        elif _is_known_silent(path, client_env) or client_env.reachability.begin_attempt(path, now=started):
             raise Unresponsive(SOURCE, f"the repository of {path} does not respond")
         owner = 0 if client_env is None else client_env.number
 
@@ -667,6 +667,11 @@ def _left_to_command() -> Iterator[None]:
         if (client_env := current_client_env()) is not None and client_env.runs_vcs_itself:
             raise UpstreamNotFound(SOURCE, error.reason) from error
         raise
+
+
+def _is_known_silent(path: str, client_env: ClientEnvironment) -> bool:
+    """Return whether to try other sources first. The host may only be slow, so a request without any still waits."""
+    return is_fail_fast() and path.partition("/")[0] in client_env.silent_hosts
 
 
 def _open_download(file: Path, kind: ResourceKind) -> BinaryIO:

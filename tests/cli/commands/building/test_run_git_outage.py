@@ -26,6 +26,7 @@ TOOL = f"{LIB}/cmd/tool"
 _SSH = """
 echo >> {root}/attempts
 [ -e {root}/down ] && echo 'ssh: connect to host github.com port 22: Connection refused' >&2 && exit 255
+[ -e {root}/silent ] && cat >/dev/null && exit 255
 for command; do :; done
 exec sh -c "$command"
 """
@@ -58,15 +59,10 @@ func TestEnvironment(t *testing.T) {
 """
 
 
-@pytest.fixture(scope="module")
-def build_cache(tmp_path_factory):
-    return tmp_path_factory.mktemp("gocache")
-
-
 class Developer:
     """A user whose project requires LIB at v1.0.0, and whose node also has v1.1.0."""
 
-    def __init__(self, sandbox, build_cache):
+    def __init__(self, sandbox):
         require_git()
         self.sandbox = sandbox
         self.host = GitHost(sandbox.home / "host")
@@ -82,8 +78,6 @@ class Developer:
         self.env = {
             "GOPRIVATE": "github.com/corp",
             "GOMODCACHE": str(self.module_cache),
-            "GOCACHE": str(build_cache),
-            "CGO_ENABLED": "0",
             "GIT_CONFIG_COUNT": "1",
             "GIT_CONFIG_KEY_0": f"url.ssh://127.0.0.1{root}/.insteadOf",
             "GIT_CONFIG_VALUE_0": "https://",
@@ -131,9 +125,9 @@ class Developer:
 
 
 @pytest.fixture
-async def ada(sandbox, build_cache, monkeypatch):
+async def ada(sandbox, monkeypatch):
     monkeypatch.setattr(run_private, "HOST_CHECK_TIMEOUT", 600)
-    ada = Developer(sandbox, build_cache)
+    ada = Developer(sandbox)
     swarm = {"P2PMODS_MESH": "on", "P2PMODS_PEER_LISTEN": "127.0.0.1:0", "P2PMODS_SWARM": f"tests:{'5a' * 32}"}
     ada.env |= swarm
     with sandbox.node(**swarm, HTTPS_PROXY=ada.env["HTTPS_PROXY"]):
@@ -180,6 +174,16 @@ async def test_scripts_work_and_their_programs_get_the_users_gonoproxy(ada):
         result = await ada.script(text, cwd=directory)
         assert result.status == 0, (text, result.out, result.err)
         assert ("tool has <>" in result.err) == (TOOL in text or "generate" in text)
+
+
+async def test_a_host_that_hangs_after_connecting_is_not_tried_again(ada, monkeypatch):
+    monkeypatch.setattr(run_private, "HOST_CHECK_TIMEOUT", 1)
+    (ada.host.root / "silent").touch()
+    remove_tree(ada.module_cache)
+    before = ada.count_connections()
+    result = await ada.script(f"go get {TOOL}@latest")
+    assert result.status == 0, result.err
+    assert ada.count_connections() <= before + 1
 
 
 async def test_the_users_own_exec_flag_is_kept(ada):
