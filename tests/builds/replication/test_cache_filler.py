@@ -30,6 +30,7 @@ from p2pmods.store.trust.evidence import Pin
 from p2pmods.store.trust.file_verification import ExpectedHash, admit
 from simulations.virtual.git_repos import GitHost, git
 from tests.builds.projects.samples import HASH, QUICK, add_project, project_files, write_files
+from tests.builds.replication.go_caches import environ, via_git, zips
 from tests.builds.replication.releases import WITH_GIT
 from tests.builds.replication.replicas import AGREED, has, start, wait_kept
 from tests.go_commands import link_to_go
@@ -72,18 +73,6 @@ def settle(monkeypatch):
     monkeypatch.setattr(CacheFiller, "__init__", register)
     monkeypatch.setattr(CacheFiller, "_state", new_state)
     return wait
-
-
-def via_git(cache):
-    return {"goprivate": "corp.example", "goenv": "off", "module_cache": str(cache.directory)}
-
-
-def environ(cache):
-    return {"GOPRIVATE": "corp.example", "GOENV": "off", "GOMODCACHE": str(cache.directory)}
-
-
-def zips(cache):
-    return {key.module for key, _ in cache.scan() if key.kind is FileKind.ZIP}
 
 
 def dated_info(module):

@@ -20,9 +20,9 @@ from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.store.module_cache import ModuleCache
 from simulations.virtual.git_repos import GitHost, git
 from tests.builds.projects.samples import HASH, add_project, project_files
+from tests.builds.replication.go_caches import environ, via_git, zips
 from tests.builds.replication.releases import WITH_GIT
 from tests.builds.replication.replicas import has_copy, start, wait_kept
-from tests.builds.replication.test_cache_filler import environ, via_git, zips
 from tests.mesh.private_modules import LIB, fetch_statuses
 from tests.polling import wait_until
 from tests.world import zip_h1
