@@ -107,6 +107,11 @@ class PrivateRoute:
             return program, variables
         return str(wrapper.script), {**variables, GO_VARIABLE: os.path.abspath(program)}  # noqa: PTH100
 
+    def check_hosts_for_node(self) -> None:
+        """Let the node know if a Git host hangs, before a command that `is_routed` would wait for it."""
+        if self._is_workstation and self._direct and self._may_query():
+            _ = self._down_hosts  # The check reports its result to the node.
+
     def advise(self, failures: Sequence[FailedDownload]) -> list[str]:
         """Return what can help after the command has failed. `failures` are the node's."""
         if not self._is_workstation:
@@ -139,11 +144,16 @@ class PrivateRoute:
     def _may_need_git(self) -> bool:
         """Return whether the command may contact a Git host, other than for a file that the node lacks too."""
         go = self._go
+        if go is None or self._may_query():
+            return True
+        return not go.tools and not starts_no_program(go) and bool(self._locate(self._missing_listed()))
+
+    def _may_query(self) -> bool:
+        """Return whether the command may need a private version that go.sum does not list."""
+        go = self._go
         if go is None or go.name in _COMMANDS_THAT_QUERY or (go.name == "list" and go.is_set("m")):
             return True
-        if go.tools:
-            return bool(self._private_targets())
-        return not starts_no_program(go) and bool(self._locate(self._missing_listed()))
+        return bool(go.tools and self._private_targets())
 
     @cached_property
     def _node_report(self) -> PrivateModulesReport | None:

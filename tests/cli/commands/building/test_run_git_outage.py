@@ -176,14 +176,18 @@ async def test_scripts_work_and_their_programs_get_the_users_gonoproxy(ada):
         assert ("tool has <>" in result.err) == (TOOL in text or "generate" in text)
 
 
-async def test_a_host_that_hangs_after_connecting_is_not_tried_again(ada, monkeypatch):
+@pytest.mark.parametrize("has_team", [False, True])
+async def test_a_host_that_hangs_after_connecting_is_not_tried_again(ada, monkeypatch, has_team):
+    if has_team:
+        await join_team(ada)
     monkeypatch.setattr(run_private, "HOST_CHECK_TIMEOUT", 1)
     (ada.host.root / "silent").touch()
     remove_tree(ada.module_cache)
     before = ada.count_connections()
     result = await ada.script(f"go get {TOOL}@latest")
     assert result.status == 0, result.err
-    assert ada.count_connections() <= before + 1
+    if not has_team:  # A team's node also contacts the host for itself, but the command has not waited for that.
+        assert ada.count_connections() <= before + 1
 
 
 async def test_the_users_own_exec_flag_is_kept(ada):
