@@ -1,8 +1,8 @@
 """The everyday actions, each of which needs a private module.
 
 Every action has a project and a library of its own, so that none prepares another. The library has the releases
-OLD, CURRENT and NEW, and a later commit on `main`. Each of them defines a constant that the others lack, so a project
-compiles only with the version that its source was written for.
+OLD and CURRENT. After the user's last build, it gets NEW and then a commit on `main`. Each of them defines a constant
+that the others lack, so a project compiles only with the version that its source was written for.
 
 In the shell lines, $LIB is the path of that library, and $OTHER that of one that the project does not use yet.
 $MAIN_COMMIT is the library's last commit, and $OWN_COMMIT the user's. $HOSTED is the Git host's directory.

@@ -1,7 +1,7 @@
 """What a user who has forgotten p2pmods does after a failure: only what the output says, and each thing once.
 
 | A `hint:` line has                           | The user                                   |
-| a `p2pmods` command that runs no `go`        | runs it, and then repeats the command      |
+| a `p2pmods publish` or `get` command         | runs it, and then repeats the command      |
 | a `go` command, with or without the prefix   | runs that one instead                      |
 | a version or a commit in backticks           | requests that instead                      |
 | "try again"                                  | repeats the command                        |
@@ -50,7 +50,7 @@ def _suggested_steps(line: str, output: str, welcome: str) -> Iterator[Step]:
     if _AFTER_JOINING in _QUOTED.findall(welcome):
         yield Step(line, _AFTER_JOINING)
     for text in quoted:
-        if text.startswith("p2pmods ") and not text.startswith(PREFIX):
+        if text.startswith(("p2pmods publish ", "p2pmods get ")):
             yield Step(line, text)
     for text in quoted:
         if text.startswith(("go ", f"{PREFIX} ")):

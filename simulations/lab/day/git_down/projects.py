@@ -6,8 +6,8 @@ import shlex
 import subprocess
 from typing import TYPE_CHECKING, Final
 
-from simulations.lab.day.catalog import VERSIONS, go_mod, go_source
-from simulations.lab.day.git_down.actions import CURRENT, MAIN, constant, use
+from simulations.lab.day.catalog import go_mod, go_source
+from simulations.lab.day.git_down.actions import CURRENT, MAIN, NEW, OLD, constant, use
 from simulations.lab.day.library import Library
 from simulations.virtual.git_repos import git
 
@@ -31,13 +31,12 @@ class Project:
         self._path = f"{prefix}-app"
         self._hosted = site.repositories / self._path / ".git"
         self._library = _create_library(site.repositories, f"{prefix}-lib")
-        self._variables = {
-            "LIB": self._library.path,
-            "MAIN_COMMIT": _commit_of(self._library, MAIN),
-            "HOSTED": str(site.repositories),
-        }
+        self._libraries = [self._library]
+        self._variables = {"LIB": self._library.path, "HOSTED": str(site.repositories)}
         if action.needs_other_library:
-            self._variables["OTHER"] = _create_library(site.repositories, f"{prefix}-other").path
+            other = _create_library(site.repositories, f"{prefix}-other")
+            self._libraries.append(other)
+            self._variables["OTHER"] = other.path
         self._hosted.mkdir(parents=True)
         git(self._hosted, "init", "-q", "--bare", "-b", MAIN)
 
@@ -72,6 +71,12 @@ class Project:
             self._run(machine, self.action.habit)
 
     def push_news(self) -> None:
+        """Release the newer versions only now, because `go` fetches the latest release along with any other."""
+        for library in self._libraries:
+            _release(library, NEW)
+            _release(library, MAIN)
+            library.git("tag", "-d", MAIN)
+        self._variables["MAIN_COMMIT"] = _commit_of(self._library, MAIN)
         if not self.action.news:
             return
         author = self._site.contributor if self.action.by_bot else self._site.desktop
@@ -97,16 +102,19 @@ class Project:
 
 def _create_library(repositories: Path, path: str) -> Library:
     library = Library(repositories, path)
-    for version in (*VERSIONS, MAIN):
-        files = {
-            "go.mod": go_mod(path),
-            "lib.go": f"package lib\n\nconst {constant(version)} = 1\n",
-            "cmd/tool/main.go": f'package main\n\nfunc main() {{ println("tool {version}") }}\n',
-        }
-        library.commit({name: text.encode() for name, text in files.items()}, version)
-    library.git("tag", "-d", MAIN)
+    _release(library, OLD)
+    _release(library, CURRENT)
     library.git("branch", "-m", MAIN)
     return library
+
+
+def _release(library: Library, version: str) -> None:
+    files = {
+        "go.mod": go_mod(library.path),
+        "lib.go": f"package lib\n\nconst {constant(version)} = 1\n",
+        "cmd/tool/main.go": f'package main\n\nfunc main() {{ println("tool {version}") }}\n',
+    }
+    library.commit({name: text.encode() for name, text in files.items()}, version)
 
 
 def _commit_of(library: Library, branch: str) -> str:

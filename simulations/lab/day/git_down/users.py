@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 PAUSE: Final = 2.0  # Seconds between a Git command and `go`, and before the user follows a hint.
 _SILENCE_TIMEOUT: Final = 20  # Seconds after which a user presses Ctrl-C, if the host is silent.
+_JOB_SILENCE_TIMEOUT: Final = 45  # The same for a CI job, which must also start a node.
 _COMMAND_TIMEOUT: Final = 120  # The same in all other cases, which leaves room for a busy machine.
 _KILL_TIMEOUT: Final = 5  # Seconds that an interrupted command gets to exit.
 _HANG_TIME: Final = 3.0  # Seconds after which a user who waits for a silent host begins the next action as well.
@@ -148,10 +149,15 @@ class Developer:
             attempts.append(self._attempt(project, directory, step, may_go_on))
         return Outcome(action.name, attempts, _module_files(project, machine, directory))
 
+    def _timeout(self, actor: Actor) -> int:
+        if not self._is_host_silent:
+            return _COMMAND_TIMEOUT
+        return _JOB_SILENCE_TIMEOUT if actor is Actor.CI else _SILENCE_TIMEOUT
+
     def _attempt(self, project: Project, directory: Path, step: Step, may_go_on: threading.Event) -> Attempt:
         machine = self.machine_for(project)
-        timeout = _SILENCE_TIMEOUT if self._is_host_silent else _COMMAND_TIMEOUT
-        line = f"{step.preparation} && {step.line}" if step.preparation else step.line
+        timeout = self._timeout(project.action.actor)
+        line = f"{step.preparation}; {step.line}" if step.preparation else step.line
         interruptible = f"timeout -s INT -k {_KILL_TIMEOUT} {timeout} sh -c {shlex.quote(f'{line}; exit')}"
         hang = threading.Timer(_HANG_TIME, may_go_on.set)
         if self._is_host_silent:
