@@ -1,4 +1,4 @@
-"""Tries the user's Git hosts while `status` or `check` does its other work."""
+"""Tries the user's Git hosts for `run`, and while `status` or `check` does its other work."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from p2pmods.node.control.git_hosts import HostChecks, LastCheck, private_paths
 from p2pmods.node.control.verdict import is_server
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator, Mapping
     from pathlib import Path
 
     from p2pmods.base.reports.status import GitHostReport
@@ -67,11 +67,18 @@ def _check(data: Path, directory: Path, *, all_projects: bool) -> list[GitHostRe
         paths += private_paths(Projects(data, time.time, ProjectLimits()).all(), os.environ)
     if not paths or _is_ruled_out_by_node(data):
         return []
+    return try_git_hosts(data, paths, os.environ)
+
+
+def try_git_hosts(
+    data: Path, paths: Iterable[str], environ: Mapping[str, str], *, must_be_current: bool = False
+) -> list[GitHostReport]:
+    """Do `HostChecks.check`, within the limits that all commands on the data directory share."""
     file = data / DeclaredFile.GIT_HOSTS.file_name
-    checks = HostChecks(os.environ)
+    checks = HostChecks(environ)
     with suppress(BrokenFile):
         checks.last.update(read_json(file, DeclaredFile.GIT_HOSTS.limit, _parse_checks) or {})
-    reports = checks.check(paths)
+    reports = checks.check(paths, must_be_current=must_be_current)
     with suppress(OSError):
         write_atomic(file, _format_checks(checks.last.values()), is_synced=False)
     return reports

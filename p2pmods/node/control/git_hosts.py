@@ -59,10 +59,10 @@ class LastCheck:
     def load_at(self, now: float) -> float:
         return max(0.0, self.load - abs(now - self.at) / CHECK_INTERVAL)
 
-    def may_repeat(self, now: float) -> bool:
+    def may_repeat(self, now: float, *, must_be_current: bool) -> bool:
         if self.report["state"] == "rejected":
             return abs(now - self.at) >= REJECTED_INTERVAL
-        return self.load_at(now) + 1 <= MAX_BURST
+        return must_be_current or self.load_at(now) + 1 <= MAX_BURST
 
 
 class HostChecks:
@@ -73,17 +73,22 @@ class HostChecks:
         self._clock = clock
         self.last: BoundedDict[str, LastCheck] = BoundedDict(4 * MAX_HOSTS)
 
-    def check(self, paths: Iterable[str]) -> list[GitHostReport]:
+    def check(self, paths: Iterable[str], *, must_be_current: bool = False) -> list[GitHostReport]:
         """Return the state of the first hosts in the module `paths`. Blocks for up to HOST_TIMEOUT.
 
-        A host that may not be tried again yet has its last result.
+        A host that may not be tried again yet has its last result. With `must_be_current`, that applies only to one
+        that has rejected the login.
         """
         from p2pmods.sources.upstream.vcs.host_check import check_hosts, first_path_by_host  # This is slow to load.
 
         now = self._clock()
         wanted = dict(list(first_path_by_host(paths).items())[:MAX_HOSTS])
         earlier = {host: self.last[host] for host in wanted if host in self.last}
-        reports = {host: last.report for host, last in earlier.items() if not last.may_repeat(now)}
+        reports = {
+            host: last.report
+            for host, last in earlier.items()
+            if not last.may_repeat(now, must_be_current=must_be_current)
+        }
         due = [path for host, path in wanted.items() if host not in reports]
         for report in check_hosts(due, self._environ, HOST_TIMEOUT):
             host = report["host"]

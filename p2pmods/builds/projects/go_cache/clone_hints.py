@@ -104,7 +104,8 @@ def _add_to_clone(label: Path, include: bytes) -> bool:
     """
     config = label.with_suffix("") / "config"
     with suppress(OSError):
-        if read_regular(label, len(_LABEL_PREFIX)) != _LABEL_PREFIX.encode():
+        is_git = read_regular(label, len(_LABEL_PREFIX)) == _LABEL_PREFIX.encode()
+        if not is_git or not config.parent.exists():
             return True
         content = read_regular(config, _MAX_CONFIG)
         if include in content or len(content) == _MAX_CONFIG:

@@ -73,6 +73,9 @@ fi
 _go=${_P2PMODS_GO:-go}
 unset _P2PMODS_GO
 leave_path
+# A script may have saved this file's path, and then dropped Go from PATH, or put a `go` there that runs that path.
+if [ "$_P2PMODS_PID" = $$ ] || ! command -v "$_go" >/dev/null; then _go=${_P2PMODS_FALLBACK:-$_go}; fi
+export _P2PMODS_PID=$$
 [ "$_P2PMODS_PROXY" ] || exec "$_go" "$@"  # A tool has saved the path of this script.
 case $GOROOT in "$_P2PMODS_SCRATCH"/goroot/*) GOROOT=${GOROOT#"$_P2PMODS_SCRATCH"/goroot} ;; esac
 

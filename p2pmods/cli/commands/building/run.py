@@ -89,9 +89,7 @@ def run(flags: Mapping[str, object], command: Sequence[str], *, fresh: bool) -> 
         # Offline, `go` would contact version control for private modules. Without any, GONOPROXY must stay unset,
         # because every value of it changes how `go` queries replaced modules.
         is_routed = "GONOPROXY" in changes or (is_offline and bool(DownloadSettings.of(go.settings).no_proxy.text))
-        if is_routed and not is_offline:
-            route.check_hosts_for_node()
-        launcher, variables = route.prepare(program, is_routed=is_routed)
+        launcher, variables = route.prepare(program, is_routed=is_routed, is_offline=is_offline)
         changes |= variables
         is_go_only = is_go and starts_no_program(go)
         interrupts: list[int] = []

@@ -13,7 +13,6 @@ import re
 import time
 from contextlib import suppress
 from functools import cached_property
-from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError, printable
@@ -41,8 +40,6 @@ if TYPE_CHECKING:
     from p2pmods.go.gocmd.arguments import GoCommand
     from p2pmods.go.gocmd.project import Project
 
-HOST_CHECK_TIMEOUT: Final = 5.0  # seconds after which a silent Git host counts as down
-MAX_CHECKED_HOSTS: Final = 8
 _COMMANDS_THAT_RUN_PROGRAMS: Final = frozenset({"run", "test", "tool", "generate"})
 _FLAGS_THAT_RUN_PROGRAMS: Final = frozenset({"toolexec", "vettool", "fixtool"})
 # These may need a version that go.sum does not list.
@@ -83,14 +80,17 @@ class PrivateRoute:
         self._wrapper: GoWrapper | None = None
         self._may_bypass_node = False  # a `go` command may go to a host that is down, unnoticed by the wrapper
 
-    def prepare(self, program: str, *, is_routed: bool) -> tuple[str, dict[str, str]]:
+    def prepare(self, program: str, *, is_routed: bool, is_offline: bool) -> tuple[str, dict[str, str]]:
         """Return the program to start in place of `program`, and the variables that it needs.
 
         `is_routed` means that the command is to use the node for private modules even while their host is up.
         """
         go = self._go
         if is_routed:
-            return program, {"GONOPROXY": "none", **self._guard()}
+            # The check also keeps the node from waiting for a host that hangs.
+            may_check = self._is_workstation and not is_offline and bool(self._direct)
+            is_outage = may_check and self._may_query() and bool(self._down_hosts)
+            return program, {"GONOPROXY": "none", **(self._guard() if is_outage else {})}
         is_go_only = go is not None and starts_no_program(go)
         if is_go_only and self._locate(self._missing_listed()):
             return program, {"GONOPROXY": "none"}
@@ -107,11 +107,6 @@ class PrivateRoute:
             return program, variables
         return str(wrapper.script), {**variables, GO_VARIABLE: os.path.abspath(program)}  # noqa: PTH100
 
-    def check_hosts_for_node(self) -> None:
-        """Let the node know if a Git host hangs, before a command that `is_routed` would wait for it."""
-        if self._is_workstation and self._direct and self._may_query():
-            _ = self._down_hosts  # The check reports its result to the node.
-
     def advise(self, failures: Sequence[FailedDownload]) -> list[str]:
         """Return what can help after the command has failed. `failures` are the node's."""
         if not self._is_workstation:
@@ -126,8 +121,12 @@ class PrivateRoute:
         return advice or self._bypass_advice()
 
     def _guard(self) -> dict[str, str]:
-        """Keep a script that sets GOPROXY from sending private paths there. Its builds use Go's module cache."""
-        if self._go is not None or not self._is_workstation:
+        """Keep a script that sets GOPROXY from sending private paths there. Its builds use Go's module cache.
+
+        This is only for an outage, in which the user has been told to use `run`. On other days, the wrapper would
+        get in the way of scripts that look for files beside `go`, and filling the cache would undo a clean.
+        """
+        if self._go is not None:
             return {}
         if self._node_report is None or (wrapper := self._install_wrapper()) is None:
             return {}
@@ -179,14 +178,14 @@ class PrivateRoute:
             paths += [module.path for module, _ in self._project.sums.modules if self._patterns.matches(module.path)]
         if not (paths := paths or self._cached_paths()):
             return []
-        from p2pmods.sources.upstream.vcs.host_check import check_hosts, first_path_by_host
+        from p2pmods.cli.go.git_outage import try_git_hosts
+        from p2pmods.node.control.git_hosts import HOST_TIMEOUT
 
         started = time.monotonic()
         with waiting("checking the Git host"):
-            tried = islice(first_path_by_host(paths).values(), MAX_CHECKED_HOSTS)
-            reports = check_hosts(tried, self._environ, HOST_CHECK_TIMEOUT)
+            reports = try_git_hosts(self._data, paths, self._environ, must_be_current=True)
         hosts = [report["host"] for report in reports if report["state"] == "down"]
-        if hosts and time.monotonic() - started >= HOST_CHECK_TIMEOUT:
+        if hosts and time.monotonic() - started >= HOST_TIMEOUT:
             with suppress(UserError):  # The session has ended, or the node is an older one.
                 self._session.node.post(f"silent-hosts/{self._session.token}", {"hosts": hosts})
         return hosts

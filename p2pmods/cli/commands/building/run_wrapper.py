@@ -23,6 +23,7 @@ from importlib import resources
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.system.files import hand_over, read_regular, write_atomic
+from p2pmods.base.system.programs import look_path
 from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.go.gocmd.routing import OWN_GONOPROXY, ROUTED
 
@@ -63,6 +64,7 @@ class GoWrapper:
         return {
             "PATH": f"{self.script.parent}{os.pathsep}{environ.get('PATH', os.defpath)}",
             "_P2PMODS_WRAPPER": str(self.script),
+            "_P2PMODS_FALLBACK": environ.get("_P2PMODS_FALLBACK") or str(look_path("go", environ) or ""),
             "_P2PMODS_SCRATCH": str(self.scratch),
             "_P2PMODS_PROXY": proxy,
             "_P2PMODS_PATTERNS": patterns,

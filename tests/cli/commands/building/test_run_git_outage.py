@@ -6,6 +6,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import subprocess
 from functools import partial
 from pathlib import Path
@@ -13,8 +14,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from p2pmods.cli.commands.building import run_private
 from p2pmods.cli.commands.building.run_wrapper import GoWrapper
+from p2pmods.node.control import git_hosts
 from p2pmods.store.datadir.fs import remove_tree
 from simulations.virtual.git_repos import GitHost, git
 from tests.scripts import require_git
@@ -126,7 +127,7 @@ class Developer:
 
 @pytest.fixture
 async def ada(sandbox, monkeypatch):
-    monkeypatch.setattr(run_private, "HOST_CHECK_TIMEOUT", 600)
+    monkeypatch.setattr(git_hosts, "HOST_TIMEOUT", 600)
     ada = Developer(sandbox)
     swarm = {"P2PMODS_MESH": "on", "P2PMODS_PEER_LISTEN": "127.0.0.1:0", "P2PMODS_SWARM": f"tests:{'5a' * 32}"}
     ada.env |= swarm
@@ -180,7 +181,7 @@ async def test_scripts_work_and_their_programs_get_the_users_gonoproxy(ada):
 async def test_a_host_that_hangs_after_connecting_is_not_tried_again(ada, monkeypatch, has_team):
     if has_team:
         await join_team(ada)
-    monkeypatch.setattr(run_private, "HOST_CHECK_TIMEOUT", 1)
+    monkeypatch.setattr(git_hosts, "HOST_TIMEOUT", 1)
     (ada.host.root / "silent").touch()
     remove_tree(ada.module_cache)
     before = ada.count_connections()
@@ -251,6 +252,32 @@ async def test_with_the_host_up_or_in_ci_the_environment_is_unchanged(ada):
     ada.start_outage()
     assert (await ada.script(show, CI="true")).out == expected
     assert ada.count_connections() == before
+
+
+async def test_with_the_host_up_a_teams_script_has_the_real_go_and_a_clean_is_not_undone(ada):
+    await join_team(ada)
+    remove_tree(ada.module_cache)
+    result = await ada.script('command -v go; echo "$GONOPROXY"')
+    assert result.out.split() == [shutil.which("go"), "none"]
+    assert not ada.module_cache.exists()
+
+
+async def test_a_script_may_save_the_path_of_go_and_change_its_path(ada):
+    ada.start_outage()
+    shim = 'mkdir bin; printf \'#!/bin/sh\\nexec %s "$@"\\n\' "$saved" >bin/go; chmod +x bin/go'
+    uses = 'PATH=/nowhere "$saved" version; PATH=$PWD/bin:$PATH go version'
+    result = await ada.script(f"saved=$(command -v go); {shim}; {uses}")
+    assert result.out.count("go version") == 2, result.err
+
+
+async def test_a_rejected_login_is_not_repeated_by_the_next_run(ada):
+    ssh = ada.host.root / "ssh"
+    attempts = shlex.quote(str(ada.host.root / "attempts"))
+    ssh.write_text(f"printf . >>{attempts}; echo 'git@github.com: Permission denied (publickey).' >&2; exit 255")
+    await ada.script("true")
+    after_first = ada.count_connections()
+    assert (await ada.script("true")).status == 0
+    assert ada.count_connections() == after_first
 
 
 async def test_without_the_wrapper_builds_work_and_the_hint_for_a_tool_does(ada, monkeypatch):
