@@ -147,7 +147,7 @@ async def join_team(ada):
 async def test_go_commands_work_after_a_cleaned_cache(ada):
     outside = ada.sandbox.home
     for line, directory in [
-        ("go test .", None),
+        ("go test -n .", None),  # Compiling the testing package is slow.
         (f"go run {TOOL}@v1.0.0", None),
         (f"go install {TOOL}@latest", outside),
         ("go get -u .", None),
@@ -166,7 +166,7 @@ async def test_scripts_work_and_their_programs_get_the_users_gonoproxy(ada):
     for text, directory in [
         ("go build . && go mod tidy", None),
         ('"$(go env GOROOT)/bin/go" build .', None),
-        ("go -C project test . && go run -C project .", ada.sandbox.home),
+        ("go -C project test -vet=off . && go run -C project .", ada.sandbox.home),
         ("go generate", None),
         (f"go install {TOOL}@v1.1.0 && go run {TOOL}@latest", None),
         (f"go run {TOOL}@v1.0.0 /bin/sh -c 'go list -m {LIB}@latest' | grep v1.1.0", None),
