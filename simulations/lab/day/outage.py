@@ -47,12 +47,13 @@ IN_CI: Final = "in a CI job"
 READY: Final = "reported as ready"
 COPIES: Final = "reported copies"
 MIXED: Final = "copied between versions"
-ADVICE: Final = "`status` recommends `run`"
+ADVICE: Final = "reports of the Git host"
 _REPORTED_CACHE: Final = "reported-modules"  # A copy of Go's module cache from the moment of the reports.
 _COMMANDS_PER_JOB: Final = 10  # Starting a job costs as much CPU time as this many commands.
 _COUNTING_DELAY: Final = 2.0  # Seconds within which a node counts a command that has exited.
 _TIMED_OUT: Final = 124  # The exit status of `timeout`.
-_ADVICE: Final = re.compile(r"working tree.*p2pmods run\b")
+_HOST_DOWN: Final = re.compile(r"Git host \S+ is down")
+_ADVICE: Final = re.compile(rf"{_HOST_DOWN.pattern}.*`p2pmods run --`", re.DOTALL)
 _PROJECT_ROW: Final = re.compile(r"^(/\S+) {2,}(\S.*?) {2,}([0-9]*)", re.MULTILINE)
 
 
@@ -78,14 +79,23 @@ class Outage:
         self._claims: list[Claim] = []
         self._alone: dict[tuple[Workstation, Command], str] = {}
 
-    def check_advice(self) -> None:
-        """Check that `status` says what works with plain `go` and what needs `run`, but only on the git route."""
+    def check_advice(self, *, is_host_down: bool) -> None:
+        """Check that `status` and `check` report a Git host and name `run` only if it is down, on the git route."""
         for member in self._site.online():
             via = self._site.via[member]
-            status = member.p2pmods("status", check=False)
-            is_correct = bool(_ADVICE.search(status)) == (via is Via.GIT)
-            failure = "" if is_correct else status or "no output"
-            self.results.append(Result(ADVICE, f"{via} route", member.name, "p2pmods status", failure))
+            is_due = is_host_down and via is Via.GIT
+            kind = f"{via} route, host {'down' if is_host_down else 'up'}"
+            for project in self._private_projects(member)[:1]:
+                for command in ("status", "check"):
+                    output = member.shell(f"{P2PMODS} {command}", project, check=False).stdout
+                    is_correct = _ADVICE.search(output) if is_due else output and not _HOST_DOWN.search(output)
+                    failure = "" if is_correct else output or "no output"
+                    self.results.append(Result(ADVICE, kind, member.name, f"p2pmods {command}", failure))
+
+    def _private_projects(self, member: Workstation) -> list[Path]:
+        """Return the clones that a member has built and that require a private module."""
+        clones = [directory for directory in self._day.builds[member] if (directory / ".git").exists()]
+        return [clone for clone in clones if any(mentions_private(it.read_text()) for it in clone.glob("go.sum"))]
 
     def build_fetched(self, commit: FetchedCommit) -> None:
         """Merge a commit in the member's own clone, and at once use it with plain `go` and the usual module cache."""

@@ -217,6 +217,7 @@ def _run_short_outage(site: Site, day: Workday, outage: Outage, rng: random.Rand
     runs = [run for run in day.runs if run.member is author]
     _pause(day)
 
+    outage.check_advice(is_host_down=False)
     _cut_off_servers(site, day, rng)
     outage.repeat_in_ci(runs)
     day.go_to(author, Place.OFFLINE)
@@ -224,7 +225,7 @@ def _run_short_outage(site: Site, day: Workday, outage: Outage, rng: random.Rand
         outage.build_fetched(commit)
         outage.build_after_clean(commit)
     outage.repeat_on_members([(site.twinned, run) for run in runs])
-    outage.check_advice()
+    outage.check_advice(is_host_down=True)
     outage.repeat_on_twin(runs)
 
 
@@ -236,6 +237,7 @@ def _run_outage(plan: Plan, site: Site, day: Workday, outage: Outage, rng: rando
     copied = len(day.runs)
     day.work_late(0 if plan.has_older else _LATE_STEPS)
 
+    outage.check_advice(is_host_down=False)
     _cut_off_servers(site, day, rng)
     for member in rng.sample(authors, rng.choice([0, 1, 1, 1, 2])):  # Each route keeps a member who is no author.
         day.go_to(member, Place.OFFLINE)
@@ -253,7 +255,7 @@ def _run_outage(plan: Plan, site: Site, day: Workday, outage: Outage, rng: rando
     runs = list({(run.command.line, run.command.source): run for run in reversed(due)}.values())
     attempts = [(member, run) for member in site.online() for run in runs]
     outage.repeat_on_members(rng.sample(attempts, len(attempts)))
-    outage.check_advice()
+    outage.check_advice(is_host_down=True)
     outage.repeat_in_ci(rng.sample(runs, len(runs)))
     outage.repeat_on_twin(runs)
 
