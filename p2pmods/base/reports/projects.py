@@ -92,6 +92,21 @@ class ProtectionReport(TypedDict):
     versions: list[str]
 
 
+class MissingProject(TypedDict):
+    """A project whose directory is gone, and the irreplaceable `versions` that only such projects protect."""
+
+    directory: str
+    until: float  # the Unix time at which its protection ends
+    versions: list[str]
+
+
+class MissingProjectsReport(TypedDict):
+    """The missing projects that alone protect an irreplaceable version."""
+
+    count: int
+    projects: list[MissingProject]  # those whose protection ends first
+
+
 class VanishedVersion(TypedDict):
     """A public version that the upstream no longer serves."""
 
@@ -160,6 +175,7 @@ class ProjectsSummary(ProjectCounts):
     ready_directories: NotRequired[list[str]]  # most recently used first
     unready_directories: NotRequired[list[str]]  # includes the projects whose needs are unknown
     vanished: NotRequired[VanishedReport]
+    missing: NotRequired[MissingProjectsReport]
     replication: ReplicationReport | None
     unconfirmed: NotRequired[list[str] | None]  # see `Projects.unconfirmed`
 

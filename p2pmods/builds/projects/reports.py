@@ -47,10 +47,12 @@ if TYPE_CHECKING:
     from p2pmods.go.gocmd.build_mode import BuildMode
     from p2pmods.go.gomod.module import FileKey, ModuleVersion
     from p2pmods.proxy.fetch.cache_contents import LocalFiles
+    from p2pmods.store.deletion_rule import Demand
     from p2pmods.store.store import Store
 
 MAX_MISSING_NAMES: Final = 5  # missing files that a report names for one project
 MAX_VANISHED: Final = 100  # versions that `status` lists
+MAX_MISSING_PROJECTS: Final = 20  # that `status` lists
 CHECK_TIMEOUT: Final = 0.5  # seconds to read the changed projects, after which the others count as unknown
 MAX_PATTERNS: Final = 20  # suggested for GOPRIVATE at a time
 _UNKNOWN: Final = "unknown"  # see `WithheldReport.reason`
@@ -65,6 +67,8 @@ class TeamProjects(Protocol):
     def team_use(self, module: ModuleVersion) -> TeamUseReport | None: ...
 
     def announced(self, name: str) -> Mapping[str, Iterable[Need]]: ...
+
+    def demand(self) -> Mapping[str, Demand]: ...
 
 
 @dataclass(frozen=True)
@@ -135,6 +139,8 @@ class ProjectReports:
         with suppress(StoreError):  # The other keys do not depend on the record of last needs.
             summary["vanished"] = self.vanished()
             del summary["vanished"]["versions"][MAX_VANISHED:]
+            missing = self.last_copies.missing_projects()
+            summary["missing"] = {"count": len(missing), "projects": missing[:MAX_MISSING_PROJECTS]}
         return summary
 
     def _removed(self) -> list[str]:
@@ -178,7 +184,8 @@ class ProjectReports:
     def resting(self) -> list[RestingProject]:
         """Return the resting projects, except those whose directories are known to be gone."""
         self.last_copies.check_directories()
-        return [{**place_of(item), "at": item.at, "local": item.is_local} for item in self.projects.resting()]
+        present = [item for item in self.projects.resting() if not item.missing_since]
+        return [{**place_of(item), "at": item.at, "local": item.is_local} for item in present]
 
     def _reports(self, proxies: str = "") -> list[ProjectReport]:
         unread = self.follower.check_trees(CHECK_TIMEOUT)  # A go.sum may have changed a moment ago.

@@ -94,6 +94,7 @@ class Departure:
         self.projects.follower.check_trees()  # A go.sum may have changed a moment ago.
         record = self.projects.last_copies.record()
         needs = {need for owner, entry in record.entries.items() if not owner.team for need in entry.needs}
+        needs.update(self.projects.last_copies.needs_of_deleted())
         needs.update(need for _, need in self.projects.used_files.recent())
         for team in self.projects.last_copies.teams():
             if team.name != self.team:

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.replication.team import Team
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.protocol.replication.needs import Need
+    from p2pmods.store.deletion_rule import Demand
 
 # The platforms for which toolchains are kept. The list is short, because a teammate's claim causes a download.
 PLATFORMS: Final = frozenset(
@@ -234,6 +235,9 @@ class Replicator:
 
     def copies_of(self, project: KnownProject, is_ready: bool) -> CopiesReport | None:
         return self.plan.copies_of(project, is_ready)
+
+    def demand(self) -> dict[str, Demand]:
+        return self.plan.demand
 
     def announced(self, name: str) -> dict[str, set[Need]]:
         """Return the files that the projects of each member of the team `name` need. Blocks."""

@@ -21,7 +21,7 @@ from p2pmods.builds.projects.retention.last_needs import ANY_MEMBER, INHERITED, 
 from p2pmods.builds.replication.team import read_catalogs
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.replication.catalogs import ProjectSet, keepers
-from p2pmods.protocol.replication.dropped import Dropped, decode_dropped, encode_dropped, file_id
+from p2pmods.protocol.replication.dropped import Dropped, decode_dropped, encode_dropped, file_id, kept_prefixes
 from p2pmods.protocol.replication.messages import PUBLISHED, REPOSITORIES, USED, passed_on_for, passed_on_id
 from p2pmods.protocol.replication.needs import MAX_NEEDS, Need
 from p2pmods.store.datadir.identity_file import saved_node_id
@@ -130,6 +130,16 @@ class TeamNeeds:
     def announced(self) -> set[str]:
         """Return the names of the files of which any member wants copies."""
         return {need.name for item in self._catalogs.sets.values() for need in item.needs if need.size}
+
+    def copied_for_teammates(self) -> set[str]:
+        """Return the names of the files that teammates offer, unless this member has said that it keeps none."""
+        catalogs = self._catalogs
+        own = catalogs.members.get(self._node) or catalogs.expired.get(self._node)
+        if own is None or not (own.announcement.platform or kept_prefixes(own.announcement)):
+            return set()
+        others = [catalog for node, catalog in catalogs.members.items() if node != self._node]
+        digests = {summary.digest for catalog in others for summary in catalog.announcement.sets}
+        return {need.name for digest in digests for need in catalogs.sets[digest].needs if need.size}
 
     def claimed_vanished(self, *, only_reported: bool) -> set[str]:
         claims = set[tuple[bytes, Dropped]]()

@@ -1,4 +1,4 @@
-"""Implements `p2pmods clean`: evict the zips that no project needs and that can be downloaded again.
+"""Implements `p2pmods clean`: evict the zips that the node would not download again, but could.
 
 It applies the deletion rule with a wish for all the space, and a need for none.
 """
@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.go.gomod.module import FileKind
+from p2pmods.go.gomod.paths import is_toolchain
+from p2pmods.protocol.replication.needs import Need
 from p2pmods.proxy.maintenance.eviction import Eviction
 from p2pmods.proxy.maintenance.upstream_probes import UpstreamProbes
 from p2pmods.sources.upstream.vcs import clones
@@ -74,15 +76,26 @@ def _none() -> TrafficReport:
 
 
 def _demand(commands: StoreCommands) -> dict[str, Demand]:
-    """Return the files of the announced and the listed projects. Recent use by a command does not count."""
+    """Return the files of the team and of the listed projects. Recent use by a local command does not count."""
     last_copies = commands.projects.last_copies
     announced = set[str]().union(*(team.announced() for team in last_copies.teams()))
     names = announced & last_copies.record().names
+    if copied := set[str]().union(*(team.copied_for_teammates() for team in last_copies.teams())):
+        names |= copied | _toolchains_for_teammates(commands)
     projects = commands.projects.projects
     own = {need.name for project in projects.all() for need in project.rest}
     listed = {report["directory"] for report in commands.projects.resting()}
     own.update(need.name for project in projects.resting() if project.directory in listed for need in project.needs())
     return dict.fromkeys(names, Demand.ANNOUNCED) | dict.fromkeys(own, Demand.OWN)
+
+
+def _toolchains_for_teammates(commands: StoreCommands) -> set[str]:
+    """Return the toolchains that teammates' projects need here. If no node can say which, it may be any."""
+    if (team := commands.projects.team) is None:
+        names = {str(file.key) for file in commands.store.kept.all()}
+    else:
+        names = {name for name, demand in team.demand().items() if demand is Demand.KEPT_FOR_TEAM}
+    return {name for name in names if is_toolchain(Need(name).path)}
 
 
 def _came_from_a_proxy(commands: StoreCommands, file: StoredFile) -> bool:

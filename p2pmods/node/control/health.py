@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 
 from p2pmods.base.errors import UserError, printable, printable_problem
 from p2pmods.base.problems import Code, Problem
-from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.suggested_commands import command_line, suggest
 from p2pmods.base.system import macos
 from p2pmods.base.util.repositories import describe
 from p2pmods.config.settings.changed_settings import restart_problem
@@ -474,6 +474,25 @@ def _project_list(report: StatusReport) -> Iterator[Finding]:
         yield damaged_project_list()
 
 
+def _missing_projects(report: StatusReport) -> Iterator[Finding]:
+    """Name one project at a time, because a renamed folder may have held hundreds."""
+    if not (projects := report.get("projects")) or not (missing := projects.get("missing")) or not missing["count"]:
+        return
+    project = missing["projects"][0]
+    directory, (version, *others) = project["directory"], project["versions"]
+    versions = f"{version} and {len(others):,} more" if others else version
+    day = time.strftime("%Y-%m-%d", time.localtime(project["until"]))
+    text = f"{directory} is missing, so {versions}, which may exist nowhere else, can be evicted after {day}"
+    if more := missing["count"] - 1:
+        text += f" (`{suggest('projects')}` lists {more:,} more missing project{'s' * (more > 1)})"
+    shown = directory if directory.isprintable() and "`" not in directory else "DIR"
+    remove = suggest(command_line("projects", "remove", shown))
+    advice = (
+        f"if it has moved, run `{suggest('get .')}` in its new directory; if you no longer need it, run `{remove}`"
+    )
+    yield notice("projects", text, advice)
+
+
 def _projects(report: StatusReport) -> Iterator[Finding]:
     if (projects := report.get("projects")) is None or (replication := projects["replication"]) is None:
         return
@@ -555,6 +574,7 @@ CHECKS: Final[tuple[tuple[Callable[[StatusReport], bool], Callable[[StatusReport
     (_in_swarm, _uploads),
     (_watching_lan, _peer_versions),
     (_always, _project_list),
+    (_always, _missing_projects),
     (_running, _projects),
     (_running, _downloads),
 )

@@ -29,7 +29,7 @@ def last_copy_report(commands: StoreCommands, team: str | None) -> LastCopiesRep
         return owner is not None and owner.name == team
 
     zips = last_copies.only_here(team, is_shared)
-    needed = {(need.name, need.h1) for need in last_copies.needed()}
+    needed = {(need.name, need.h1) for need in last_copies.needed_until_removed()}
     contents: dict[ModuleVersion, set[str]] = {}
     for need in zips:
         kept = store.kept.hashes(need.key)
@@ -72,5 +72,5 @@ def _count_unconfirmed(commands: StoreCommands) -> int:
     if commands.projects.team is not None:  # Only a node that replicates knows which holders are online.
         return 0
     last_copies = commands.projects.last_copies
-    zips = last_copies.irreplaceable(need for need in last_copies.needed() if need.is_zip)
+    zips = last_copies.irreplaceable(need for need in last_copies.needed_until_removed() if need.is_zip)
     return len({need.name for need, members in last_copies.other_holders(zips).items() if members})

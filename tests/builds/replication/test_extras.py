@@ -115,6 +115,19 @@ async def test_clean_frees_a_used_file_and_forgets_its_use(world, cluster):
     assert ann.node.commands.projects.used_files.recent() == []
 
 
+async def test_clean_keeps_a_teammates_tool_and_frees_this_machines_own(world, cluster):
+    world.publish(), world.publish(GADGET)
+    ann = await start(cluster, "ann")
+    bob = await start(cluster, "bob", ann)
+    await ann.file(WIDGET, "zip")
+    await bob.file(GADGET, "zip")
+    await wait_until(lambda: has_copy(bob, WIDGET) and has_copy(ann, GADGET))
+    await bob.wait_proven()
+    report = await bob.control("POST", "clean", {})
+    assert (report["freed"]["files"], report["team"]["files"]) == (1, 1)
+    assert (has_copy(bob, WIDGET), has_copy(bob, GADGET)) == (True, False)
+
+
 @pytest.mark.parametrize("is_local", [False, True])
 async def test_older_release_is_kept_and_is_copied_unless_the_project_is_local(world, cluster, is_local):
     world.publish(), world.publish(GADGET), world.publish(LIB, recorded=False)

@@ -135,6 +135,27 @@ async def test_removing_a_deleted_worktree_ends_its_protection_in_the_team_and_l
     assert (has_copy(ann, NEW_LIB), has_copy(bob, NEW_LIB)) == (True, True)
 
 
+async def test_missing_project_is_protected_in_the_team_for_30_days(world, cluster, days):
+    world.publish(LIB, recorded=False)
+    ann = await start(cluster, "ann")
+    files = project_files(world, LIB)
+    shop = write_files(world.directory / "shop", files)
+    await ann.control("POST", "sessions", {"go_sum": files["go.sum"], "project": str(shop)})
+    await ann.file(LIB, "zip")
+    bob = await start(cluster, "bob", ann)
+    await wait_until(lambda: has_copy(bob, LIB) and protected(bob) == {LIB})
+    days.append(20)
+    shop.rename(world.directory / "moved")
+    await wait_summary(ann, lambda summary: summary["missing"]["count"])
+    days.append(29)
+    summary = await wait_summary(ann, lambda summary: not summary["count"])
+    assert [item["versions"] for item in summary["missing"]["projects"]] == [[str(LIB)]]
+    cy = await start(cluster, "cy", ann, bob)
+    await wait_until(lambda: has_copy(cy, LIB) and protected(cy) == {LIB})
+    days.append(2)
+    await wait_until(lambda: protected(ann) == protected(bob) == protected(cy) == set())
+
+
 async def test_live_project_gets_space_before_that_of_an_absent_member(world, cluster, days, monkeypatch):
     monkeypatch.setattr(build_replication, "_disk_budget", lambda _context: 300_000)
     ann = await start(cluster, "ann")

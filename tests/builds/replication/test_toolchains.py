@@ -182,6 +182,7 @@ async def test_member_with_an_older_go_keeps_its_toolchain_and_the_record(world,
     await wait_copies(ann, 2)
     assert (has(ann, TOOLCHAIN), has(bob, TOOLCHAIN)) == (False, True)
     assert f"{TOOLCHAIN}.zip" in bob.node.commands.projects.team.plan.demand
+    assert (await bob.control("POST", "clean", {}))["freed"]["files"] == 0
     await cluster.stop(ann)
     await cluster.stop(bob)
     bob = await start(cluster, "bob", offline=True)

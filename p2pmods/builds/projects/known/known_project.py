@@ -32,6 +32,8 @@ class Whereabouts(NamedTuple):
     is_added: bool
     mount: str = ""
     repository: str = ""
+    missing_since: float = 0.0
+    is_deleted: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +87,8 @@ class KnownProject:
     confirmed_private: tuple[PrivateLists, ...] = field(default=(), kw_only=True)  # `settings` always include these
     hints: PrivacyHints = field(default=PrivacyHints(), kw_only=True)
     mount: str = field(default="", kw_only=True)  # the mount point of its disk, if that is known
-    is_deleted: bool = field(default=False, kw_only=True)  # its directory was found to be gone while it rested
+    missing_since: float = field(default=0.0, kw_only=True)  # when its directory was found to be gone, or 0
+    is_deleted: bool = field(default=False, kw_only=True)  # its directory was still gone a month later
     is_local: bool = False  # an exclusion covers it
     real_path: str = ""
     id: bytes = field(default_factory=lambda: secrets.token_bytes(ID_SIZE))
@@ -98,7 +101,8 @@ class KnownProject:
     @property
     def checkout(self) -> Whereabouts:
         at = math.ceil(self.at / _HOUR) * _HOUR  # Otherwise each command would change it.
-        return Whereabouts(self.real_path or self.directory, at, self.is_added, self.mount, self.location.repository)
+        path, repository = self.real_path or self.directory, self.location.repository
+        return Whereabouts(path, at, self.is_added, self.mount, repository, self.missing_since, self.is_deleted)
 
     @property
     def lists(self) -> dict[str, tuple[Need, ...]]:

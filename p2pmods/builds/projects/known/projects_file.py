@@ -129,6 +129,7 @@ def _encode_use(project: KnownProject) -> dict[str, Any]:
         "checked_out_at": project.checked_out_at,
         "real_path": project.real_path,
         "mount": project.mount,
+        "missing_since": project.missing_since,
         "deleted": project.is_deleted,
         "id": project.id.hex(),
         "added": project.is_added,
@@ -257,6 +258,7 @@ def _parse(journal: Path, saved: Any) -> Saved:
             problem=str(item.get("problem", "")),
             is_confirmed=is_confirmed,
             mount=str(item.get("mount", "")),
+            missing_since=float(item.get("missing_since", 0)),
             is_deleted=bool(item.get("deleted")),
             confirmed_private=decode_lists(item.get("confirmed_private", item["private"] if is_confirmed else ())),
             hints=PrivacyHints(

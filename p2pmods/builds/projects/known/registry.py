@@ -4,8 +4,8 @@ A project is a directory with a go.mod or a go.work. The node learns of one when
 the disk. A project that has not been used for a month is *resting*: the node remembers what it needed, but neither
 reads its directory nor downloads anything for it, until a command uses it again.
 
-A resting project whose directory is deleted has *moved on*, and protects nothing. It stays on the list, because its
-private patterns still apply, and because the clock may be wrong or the directory may be restored.
+A project whose directory has been missing for a month has *moved on*, and protects nothing. It stays on the list,
+because its private patterns still apply, and because the clock may be wrong or the directory may be restored.
 """
 
 from __future__ import annotations
@@ -79,6 +79,7 @@ class Projects:
         self._limits = limits
         self._file = ProjectsFile(data)
         self.clock = clock
+        self.project_ttl = limits.project_ttl
         self.file = self._file.state
         self._lock = self.file.lock
         self._loaded: dict[str, KnownProject] | None = None  # Oldest first. It is replaced, never changed.
@@ -145,10 +146,23 @@ class Projects:
     def resting(self) -> list[KnownProject]:
         """Return the resting projects that have not moved on, newest first."""
         now = self.clock()
-        return [project for project in self.known() if not project.is_deleted and self._is_resting(project, now)]
+        resting = [project for project in self.known() if self._is_resting(project, now)]
+        return [project for project in resting if not self.has_moved_on(project)]
 
     def moved_on(self) -> list[KnownProject]:
-        return [project for project in self.known() if project.is_deleted and self.is_resting(project)]
+        return [project for project in self.known() if self.has_moved_on(project)]
+
+    def has_moved_on(self, project: KnownProject | Whereabouts) -> bool:
+        if not project.is_deleted:
+            return False
+        is_removed = not project.at  # See `_remove_deleted`.
+        return is_removed or self.is_overdue(project)
+
+    def is_overdue(self, project: KnownProject | Whereabouts) -> bool:
+        """Return whether a month has passed since the project's directory was found to be gone."""
+        if not project.missing_since or not self.is_resting(project):
+            return False
+        return self.clock() - project.missing_since >= self._limits.project_ttl
 
     def replace_checked(self, results: Iterable[tuple[KnownProject, KnownProject]]) -> None:
         """Replace each project with the result of checking its directory, unless it has changed since."""
@@ -268,7 +282,7 @@ class Projects:
         if known.is_deleted:  # This may be another checkout under the same name.
             known = replace(known.needing_only(()), is_deleted=False, problem=UNREAD if self.is_followed else "")
         both = replace(location.after(known.location), is_known=location.is_known and known.location.is_known)
-        return replace(known, real_path=real, location=both)
+        return replace(known, real_path=real, location=both, missing_since=0.0)
 
     def remove(self, directory: str, forgotten: Mapping[str, Whereabouts] | None = None) -> bool:
         """Forget the projects of a repository, and do not learn of them again. Raises UserError.

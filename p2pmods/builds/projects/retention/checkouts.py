@@ -1,4 +1,8 @@
-"""Finds the projects of this machine that have moved on: the removed ones, and the resting ones that are deleted.
+"""Notices when a project's directory disappears, and when it has been gone for a month.
+
+The node cannot tell a deleted directory from one that was moved, or from one that was left behind when the home
+directory was migrated. So a missing project keeps protecting its files for a month, counted from the check that
+first misses it. It counts as deleted only if a check after that month still finds it gone.
 
 A project can also leave the list because that overflows or is lost. It is then *forgotten*, which ends nothing, so
 the record of last needs keeps a `Whereabouts` by which the same rule can still be applied.
@@ -11,7 +15,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from p2pmods.base.errors import UserError
 from p2pmods.builds.projects.git.location import locate
@@ -27,35 +31,49 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.known.known_project import KnownProject, Whereabouts
     from p2pmods.builds.projects.known.registry import Projects
 
+    Mounts = Callable[[], set[str]]
+
 TIMEOUT: Final = 0.5  # seconds to find out whether a directory still exists
+# Seconds. If the clock moves further than this between two checks, it may be wrong, and the month starts again.
+MAX_CLOCK_STEP: Final = 180 * 86400
+
+
+class _Absence(NamedTuple):
+    """The fields of a project that a check of its directory decides."""
+
+    missing_since: float
+    is_deleted: bool
 
 
 class CheckoutWatch:
-    """Looks for the directories of the resting projects. Thread-safe."""
+    """Looks for the directories of the projects. Thread-safe."""
 
     def __init__(self, projects: Projects) -> None:
         self._projects = projects
         self._visitor = DirectoryVisitor(TIMEOUT)
-        self.deleted: frozenset[Whereabouts] = frozenset()  # those of the forgotten projects
+        self.changes: Mapping[Whereabouts, Whereabouts] = {}  # of the forgotten projects, in the last check
 
     def check(self, forgotten: Mapping[str, Whereabouts]) -> None:
-        """Update the list of projects, and `deleted`. Blocks, but not indefinitely."""
-        projects = self._projects
-        known = {project.directory: project for project in (*projects.resting(), *projects.moved_on())}
-        resting = [name for name, item in forgotten.items() if projects.is_resting(item)]
+        """Update the list of projects, and `changes`. Blocks, but not indefinitely."""
+        known = {project.directory: project for project in self._projects.known() if self._needs_check(project)}
+        unlisted = {name: item for name, item in forgotten.items() if not item.is_added}
         mounts = cache(listed_mounts)
         checked: list[tuple[KnownProject, KnownProject]] = []
-        deleted: list[Whereabouts] = []
+        changes: dict[Whereabouts, Whereabouts] = {}
 
         def visit(name: str) -> None:
             if name in known:
-                checked.append((known[name], _checked(known[name], mounts)))
-            elif _is_gone(name, forgotten[name], mounts):
-                deleted.append(forgotten[name])
+                checked.append((known[name], self._checked(known[name], mounts)))
+                return
+            old = unlisted[name]
+            absence = self._absence(name, old, mounts)
+            new = old._replace(missing_since=absence.missing_since, is_deleted=absence.is_deleted)
+            if new != old:
+                changes[old] = new
 
-        self._visitor.visit_all({*known, *resting}, visit)
-        self.deleted = frozenset(deleted.copy())
-        projects.replace_checked(checked.copy())
+        self._visitor.visit_all({*known, *unlisted}, visit)
+        self.changes = changes.copy()
+        self._projects.replace_checked(checked.copy())
 
     def find_absent(self, directories: set[str]) -> set[str]:
         """Return the directories that are not found now. Blocks, but not indefinitely."""
@@ -63,31 +81,57 @@ class CheckoutWatch:
         self._visitor.visit_all(directories, lambda name: results.update({name: is_absent(name)}))
         return {name for name in directories if results.get(name)}
 
-    def has_moved_on(self, forgotten: Whereabouts) -> bool:
-        is_deleted = forgotten in self.deleted and self._projects.is_resting(forgotten)
-        return is_deleted or self._projects.exclusions.removes_checkout(forgotten)
+    def _needs_check(self, project: KnownProject) -> bool:
+        projects = self._projects
+        if project.is_added:  # The user wants it kept, even without a directory.
+            return False
+        if project.missing_since or project.directory in projects.missing:
+            return True
+        is_read_by_follower = projects.is_followed and not projects.is_resting(project)
+        return not is_read_by_follower
+
+    def _checked(self, project: KnownProject, mounts: Mounts) -> KnownProject:
+        """Return a project as its directory shows it now."""
+        if project.is_deleted and not project.at:  # The user has removed it.
+            return project
+        if project.is_deleted and not is_absent(project.directory):  # Something else may have taken its name.
+            return _restored(project) or replace(
+                project, missing_since=project.missing_since or self._projects.clock()
+            )
+        path = project.real_path or project.directory
+        if not project.mount and any(os.path.lexists(Path(path, name)) for name in ("go.mod", "go.work")):
+            return replace(project, mount=mount_point(path, mounts()), missing_since=0.0)
+        absence = self._absence(project.directory, project, mounts)
+        if absence == (project.missing_since, project.is_deleted):
+            return project
+        return replace(project, missing_since=absence.missing_since, is_deleted=absence.is_deleted)
+
+    def _absence(self, directory: str, project: KnownProject | Whereabouts, mounts: Mounts) -> _Absence:
+        # A `directory` behind a symbolic link outlives its real path if the link's target is moved.
+        if os.path.exists(directory):  # noqa: PTH110  # Path.exists raises some errors.
+            return _Absence(missing_since=0.0, is_deleted=False)
+        now = self._projects.clock()
+        if not project.missing_since or _has_clock_jumped(project, now):
+            if_gone = _Absence(missing_since=now, is_deleted=False)
+        else:
+            if_gone = _Absence(project.missing_since, project.is_deleted or self._projects.is_overdue(project))
+        before = _Absence(project.missing_since, project.is_deleted)
+        if if_gone == before:
+            return before
+        is_gone = is_deleted(project.real_path or directory, project.mount, mounts(), project.at)
+        return if_gone if is_gone else before  # It may only be unreadable, or on an unmounted disk.
 
 
-def _checked(project: KnownProject, mounts: Callable[[], set[str]]) -> KnownProject:
-    """Return a resting project as its directory shows it now."""
-    if project.is_deleted:
-        return _restored(project) or project
-    path = project.real_path or project.directory
-    if not project.mount and any(os.path.lexists(Path(path, name)) for name in ("go.mod", "go.work")):
-        return replace(project, mount=mount_point(path, mounts()))
-    return replace(project, is_deleted=True) if _is_gone(project.directory, project, mounts) else project
-
-
-def _is_gone(directory: str, checkout: KnownProject | Whereabouts, mounts: Callable[[], set[str]]) -> bool:
-    """A `directory` behind a symbolic link outlives its real path if the link's target is moved."""
-    if os.path.exists(directory):  # noqa: PTH110  # Path.exists raises some errors.
-        return False
-    return is_deleted(checkout.real_path or directory, checkout.mount, mounts(), checkout.at)
+def _has_clock_jumped(project: KnownProject | Whereabouts, now: float) -> bool:
+    elapsed = now - project.missing_since
+    if elapsed < -MAX_CLOCK_STEP:
+        return True
+    return elapsed > MAX_CLOCK_STEP and not project.is_deleted
 
 
 def _restored(project: KnownProject) -> KnownProject | None:
     """Return a deleted project whose checkout is back. Another commit revives only the needs that it shares."""
-    if not project.listed or is_absent(project.directory):
+    if not project.listed:
         return None
     words = set[bytes]()
     for mode in project.modes or [BuildMode()]:
@@ -97,8 +141,9 @@ def _restored(project: KnownProject) -> KnownProject | None:
     shared = {need for need in project.listed if need.h1.encode() in words}
     if not shared:
         return None
+    restored = replace(project, missing_since=0.0, is_deleted=False)
     if all(need in shared for need in project.listed if need.h1):
-        return replace(project, is_deleted=False)
+        return restored
     if locate(project.directory).repository != project.location.repository:  # The other one may be hidden.
         return None
-    return replace(project.needing_only(shared), is_deleted=False)
+    return restored.needing_only(shared)

@@ -23,6 +23,7 @@ from p2pmods.base.system.state_files import DamagedFile
 from p2pmods.builds.projects.known.known_project import Whereabouts, distinct
 from p2pmods.builds.projects.retention.checkouts import CheckoutWatch
 from p2pmods.builds.projects.retention.last_needs import MERGED, PUBLISHED, Entry, LastNeeds, Owner, Sighting, State
+from p2pmods.builds.projects.retention.missing_projects import missing_project_reports, needed_only_by
 from p2pmods.builds.projects.retention.protections import find_protections
 from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.state_file import StateFile
@@ -33,13 +34,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
     from p2pmods.base.concurrency.foreground import Foreground
-    from p2pmods.base.reports.projects import ProtectionReport
+    from p2pmods.base.reports.projects import MissingProject, ProtectionReport
     from p2pmods.builds.projects.known.registry import Projects
     from p2pmods.builds.projects.retention.inventory import Inventory, KeptFile
     from p2pmods.store.store import Store
 
 OWN_PUBLISHED: Final = Owner("", "", PUBLISHED)
-_POLLS_PER_CHECK: Final = 3  # of the resting projects' directories
+_POLLS_PER_CHECK: Final = 3  # of the projects' directories
 _POLLS_PER_SAVE: Final = 12  # while only the projects in sight change, which are saved elsewhere too
 
 
@@ -55,6 +56,8 @@ class KnownTeam(Protocol):
     def needs_in(self, record: LastNeeds) -> set[Need]: ...
 
     def announced(self) -> set[str]: ...
+
+    def copied_for_teammates(self) -> set[str]: ...
 
     def claimed_vanished(self, *, only_reported: bool) -> set[str]: ...
 
@@ -101,6 +104,7 @@ class LastCopies:
                     with suppress(StoreError):  # Eviction reports it.
                         await trio.to_thread.run_sync(self.record)
                     await trio.to_thread.run_sync(self.file.flush)
+                    await trio.to_thread.run_sync(self._projects.end_batch)  # It has the days of disappearance.
         finally:
             with self.file.lock:
                 self._save_interval = 0.0
@@ -110,10 +114,10 @@ class LastCopies:
     @property
     def version(self) -> object:
         """A value that changes whenever the needs of this machine may have. Never blocks."""
-        return self._projects.version, self._watch.deleted
+        return self._projects.version, self._watch.changes
 
     def check_directories(self) -> None:
-        """Find out which resting projects have been deleted. This works even without the record."""
+        """Find out which projects' directories are missing. This works even without the record."""
         self._watch.check(self.forgotten())
 
     def forgotten(self) -> dict[str, Whereabouts]:
@@ -144,6 +148,30 @@ class LastCopies:
     def needed(self) -> frozenset[Need]:
         """Return the published files, and those that a project needed when it was last seen."""
         return self.record().needs
+
+    def needed_until_removed(self) -> frozenset[Need]:
+        """Return the `needed` files, and those of the projects that have been missing for over a month.
+
+        Eviction may delete the latter when it needs space. But such a project may only have been moved, so nothing
+        else deletes them without a warning.
+        """
+        return self.needed() | self.needs_of_deleted()
+
+    def needs_of_deleted(self) -> set[Need]:
+        """Return the needs of the projects that have moved on. A removed one has none."""
+        projects = self._projects.moved_on()
+        lists = {id(needs): needs for item in projects for needs in (item.listed, item.fetched, item.rest)}
+        return set[Need]().union(*lists.values())
+
+    def missing_projects(self) -> list[MissingProject]:
+        """Return the missing projects that alone protect an irreplaceable version. Call `check_directories` first."""
+        record = self.record()
+        missing = {name: item for name, item in record.checkouts.items() if item.missing_since and not item.is_added}
+        if not missing:
+            return []
+        zips = needed_only_by(record, missing)
+        at_risk = {need.name for need in self.irreplaceable(zips) if not self._inventory.is_refused(need.name)}
+        return missing_project_reports(record, missing, at_risk, self._projects.project_ttl)
 
     def protections(self, zips: Collection[str]) -> list[ProtectionReport]:
         """Return everything that protects some of the zips with these names."""
@@ -194,10 +222,10 @@ class LastCopies:
         A running node counts only the members that are online, because the others may have gone for good.
         """
         record = self.record()
-        needs = record.needs
+        needs = self.needed_until_removed()
         if team is not None:
-            needs = frozenset[Need]().union(*(known.needs_in(record) for known in self.teams() if known.name == team))
-            needs |= {need for need in record.needs if is_shared(need.path)}
+            shared = frozenset(need for need in needs if is_shared(need.path))
+            needs = shared.union(*(known.needs_in(record) for known in self.teams() if known.name == team))
         zips = self.irreplaceable(need for need in needs if need.is_zip)
         holders = self.other_holders(zips, only_online=True)
         alone = {need._replace(size=file.size) for need, file in zips.items() if not holders[need]}
@@ -207,7 +235,7 @@ class LastCopies:
         sighting = Sighting()
         for project in self._projects.known():
             sighting.checkouts[project.directory] = project.checkout
-            if project.is_deleted and self._projects.is_resting(project):
+            if self._projects.has_moved_on(project):
                 sighting.moved_on.add(project.directory)
                 continue
             for part, needs in (("listed", project.listed), ("fetched", project.fetched), ("rest", project.rest)):
@@ -218,8 +246,9 @@ class LastCopies:
         may_be_added = self._projects.exclusions.confirmed is not None  # The list was lost.
         for name in {owner.directory for owner in before.entries} - {"", *sighting.checkouts}:
             checkout = before.checkouts.get(name) or Whereabouts(name, self._projects.clock(), may_be_added)
+            checkout = self._watch.changes.get(checkout, checkout)
             sighting.checkouts[name] = checkout
-            if self._watch.has_moved_on(checkout):
+            if self._projects.has_moved_on(checkout) or self._projects.exclusions.removes_checkout(checkout):
                 sighting.moved_on.add(name)
         sighting.needs[OWN_PUBLISHED] = _encodable(map(Need._make, self._store.file_rows.published_files()))
         sighting.incomplete.add(OWN_PUBLISHED)  # The index does not list a file that was damaged.

@@ -224,7 +224,10 @@ class LastNeeds:
             "lists": encoded,
             "needs": encode_needs(numbers),
             "former": self.former,
-            "checkouts": self.checkouts,
+            "checkouts": {name: item[:5] for name, item in self.checkouts.items()},  # Earlier releases expect five.
+            "missing_since": {
+                name: item.missing_since for name, item in self.checkouts.items() if item.missing_since
+            },
             "told": told,
             "dropped": [[*member, item.serial, b"".join(item.ids).hex()] for member, item in self.dropped.items()],
         }
@@ -237,8 +240,11 @@ class LastNeeds:
         entries = {}
         for team, member, project, state, number in saved["entries"]:
             entries[Owner(*_parse_member(team, member), str(project))] = Entry(lists[number], State(state))
+        since = saved.get("missing_since", {})
         checkouts = {
-            name: Whereabouts(str(path), float(at), bool(is_added), str(mount), str(repository))
+            name: Whereabouts(
+                str(path), float(at), bool(is_added), str(mount), str(repository), float(since.get(name, 0))
+            )
             for name, (path, at, is_added, mount, repository) in saved.get("checkouts", {}).items()
         }
         told = {

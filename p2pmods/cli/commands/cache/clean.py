@@ -23,9 +23,9 @@ TIMEOUT: Final = 3600.0  # Seconds. A seed may have hundreds of thousands of zip
 @data_option
 @json_option
 def clean(data: Path | None, *, as_json: bool) -> None:
-    """Keeps what your projects and your teammates' projects need, what was published, and what may not be available
-    again: private modules, imported ones and those from version control. Go's module cache is not changed. The node
-    does not have to be running.
+    """Keeps what your projects and your teammates need, what was published, and what may not be available again:
+    private modules, imported ones and those from version control. Go's module cache is not changed. The node does
+    not have to be running.
 
     Examples:
       p2pmods clean
@@ -46,7 +46,7 @@ def clean(data: Path | None, *, as_json: bool) -> None:
     linked = report.get("linked")  # An older node does not report it.
     kept = (
         (report["projects"], "for your projects"),
-        (report["team"], "for your teammates' projects"),
+        (report["team"], "for your teammates"),
         (report["irreplaceable"], reason),
         (linked, "shared with Go's module cache"),
     )
