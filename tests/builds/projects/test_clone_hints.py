@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.go, pytest.mark.posix("Git")]
 REPOSITORY = "github.com/acme/lib"
 LIB = f"{REPOSITORY}/v2"
 FILES = {"go.mod": f"module {LIB}\n", "lib.go": "package lib\n"}
-HINT = "\n\thint: if your Git host is down, try again, or put `p2pmods run --` before the command"
+HINT = "hint: if your Git host is down, try again, or put `p2pmods run --` before the command"
 
 
 class Laptop:
@@ -35,15 +35,15 @@ class Laptop:
     def add_hints(self, *paths, is_cleaning=False):
         self.hints.add(self.cache, CacheWriter(self.cache, lambda: is_cleaning, may_create=False), paths)
 
-    def download(self, *, is_host_up, cache=None):
+    def download(self, *, is_host_up, cache=None, scheme="http"):
         """Return the status and all output of `go`, without the cache's path."""
         cache = str(cache or self.cache.directory)
         env = {"PATH": os.environ["PATH"], "HOME": str(self.home), "GOMODCACHE": cache, "GOPRIVATE": "*"}
         env |= {"GOFLAGS": "-modcacherw", "GOTOOLCHAIN": "local", "GOENV": "off", **self.host.extra_env}
         env["https_proxy"] = "http://127.0.0.1:1"  # After a failure, `go` asks github.com whether it has the page.
         if not is_host_up:
-            env["GIT_CONFIG_KEY_0"] = "url.http://127.0.0.1:1/.insteadOf"
-            env["GIT_ALLOW_PROTOCOL"] = "http"
+            env["GIT_CONFIG_KEY_0"] = f"url.{scheme}://127.0.0.1:1/.insteadOf"
+            env["GIT_ALLOW_PROTOCOL"] = scheme
         command = ["go", "list", "-m", "-json", f"{LIB}@latest"]
         done = subprocess.run(command, env=env, cwd=self.home, capture_output=True, text=True, check=False)
         return done.returncode, (done.stdout + done.stderr).replace(cache, "CACHE")
@@ -98,7 +98,16 @@ def test_a_clone_that_go_has_created_gets_the_hint_once(laptop):
     for _ in range(2):
         laptop.hints = CloneHints(laptop.data)
         laptop.add_hints()
-    assert laptop.download(is_host_up=False)[1].count(HINT) == 1
+    (config,) = laptop.cache.directory.glob("cache/vcs/*/config")
+    assert config.read_text().count("includeIf") == 1
+    assert laptop.shows_hint()
+
+
+@pytest.mark.skipif(shutil.which("ssh") is None, reason="OpenSSH")
+def test_a_failure_over_ssh_has_the_hint(laptop):
+    laptop.add_hints(LIB)
+    for _state in ("a stub", "a clone"):
+        assert laptop.shows_hint(scheme="ssh")
 
 
 def test_a_container_that_mounts_the_cache_elsewhere_does_not_read_the_hint(laptop):

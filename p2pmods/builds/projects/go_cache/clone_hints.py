@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.system.files import modified_at, open_file, read_regular, sync
-from p2pmods.config.state.git_hint_file import FILE_NAME, quote_git_value, write_git_hint
+from p2pmods.config.state.git_hint_file import FILE_NAME, escape_for_git, write_git_hint
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -51,7 +51,7 @@ class CloneHints:
     def add(self, cache: ModuleCache, writer: CacheWriter, paths: Iterable[str]) -> None:
         """Add the hint to all clones, and stubs for the module `paths`. Raises OSError or CacheBeingCleaned."""
         clones = Path(os.path.realpath(cache.directory / "cache" / "vcs"))
-        if not cache.exists() or _may_be_shared(cache.directory) or "\n" in str(clones):
+        if not cache.exists() or _may_be_shared(cache.directory) or "\n" in f"{clones}{self._data}":
             return
         write_git_hint(self._data)
         include = self._include(clones)
@@ -68,9 +68,9 @@ class CloneHints:
 
     def _include(self, clones: Path) -> bytes:
         pattern = _GLOB_CHARACTER.sub(r"\\\g<0>", clones.as_posix())
-        condition = quote_git_value(f"gitdir/i:{pattern}/")
-        file = quote_git_value((self._data.absolute() / FILE_NAME).as_posix())
-        return os.fsencode(f"[includeIf {condition}]\n\tpath = {file}\n")
+        condition = escape_for_git(f"gitdir/i:{pattern}/")
+        file = escape_for_git((self._data.absolute() / FILE_NAME).as_posix())
+        return os.fsencode(f'[includeIf "{condition}"]\n\tpath = "{file}"\n')
 
 
 def _may_be_shared(directory: Path) -> bool:
