@@ -23,6 +23,7 @@ from p2pmods.cli.client.sessions import FILES_PER_REQUEST
 from p2pmods.cli.commands.building.run_wrapper import GO_VARIABLE, GoWrapper
 from p2pmods.cli.go.refused_versions import GoModuleCache
 from p2pmods.cli.tempdirs import scratch_directory
+from p2pmods.cli.terminal.output import first_few
 from p2pmods.cli.terminal.progress import waiting
 from p2pmods.go.gocmd.routing import with_own_gonoproxy
 from p2pmods.go.gocmd.settings import GoSettings
@@ -114,10 +115,17 @@ class PrivateRoute:
         if failures:
             return self._publish_advice([item["name"] for item in failures if item.get("verdict") != "refused"])
         # `go` has not requested these from the node, and may not have needed them.
-        advice = self._publish_advice([str(key) for key in self._missing_needed() if key.kind is not FileKind.INFO])
+        missing = [key for key in self._missing_needed() if key.kind is not FileKind.INFO]
+        advice = self._publish_advice(list(map(str, missing)))
+        zips = [key for key in missing if key.kind is FileKind.ZIP]
+        available = self._locate(zips, with_peers=True)
+        lacking = [str(key.module) for key in zips if key not in available]
         may_have_bypassed = self._may_bypass_node or (self._wrapper is not None and self._wrapper.was_bypassed)
-        if not (advice or may_have_bypassed) or not self._down_hosts:
+        if not (advice or lacking or may_have_bypassed) or not self._down_hosts:
             return []
+        if lacking and not advice:
+            hosts = printable(", ".join(self._down_hosts))
+            return [f"try again when {hosts} is back, because the node has no copy of {first_few(lacking, 3)}"]
         return advice or self._bypass_advice()
 
     def _guard(self) -> dict[str, str]:

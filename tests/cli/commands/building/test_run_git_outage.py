@@ -295,6 +295,15 @@ async def test_a_saved_path_of_the_wrapper_is_plain_go(ada):
     assert done.stdout == b"github.com/corp\n"
 
 
+async def test_a_version_that_nobody_has_is_named(ada):
+    ada.host.commit(LIB, {"new.go": "package lib\n"}, "v1.2.0")
+    (ada.project / "go.sum").unlink()  # The node has the files of the earlier version.
+    await ada.plain_go("get", f"{LIB}@v1.2.0")
+    ada.start_outage()
+    failed = await ada.run("go vet -n .")
+    assert f"no copy of {LIB}@v1.2.0" in failed.err
+
+
 async def test_a_branch_fails_with_the_newest_available_version(ada):
     ada.start_outage()
     for target in (LIB, TOOL):
