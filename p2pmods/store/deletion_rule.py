@@ -54,16 +54,16 @@ class Backup(IntEnum):
 
 
 class Interest(NamedTuple):
-    """The names of the files that are wanted now, that were last needed, and that were needed before that."""
+    """The names of the files that are wanted now, that projects protect, and that they have released."""
 
     demand: Mapping[str, Demand]
     needed: Container[str]
-    former: Container[str]
+    released: Container[str]
 
     def worth(self, name: str) -> Worth:
         if name in self.needed:
             return Worth.NEEDED
-        return Worth.MOVED_ON if name in self.former or name in self.demand else Worth.NEVER_NEEDED
+        return Worth.MOVED_ON if name in self.released or name in self.demand else Worth.NEVER_NEEDED
 
 
 @dataclass(eq=False, slots=True, kw_only=True)

@@ -21,7 +21,7 @@ import trio
 
 from p2pmods.base.concurrency.supervision import stop_if_cancelled
 from p2pmods.base.errors import MalformedData, PeerError, PeerRefused, StoreError
-from p2pmods.builds.projects.retention.last_needs import State
+from p2pmods.builds.projects.retention.needs_record import State
 from p2pmods.builds.replication.team_needs import TeamNeeds
 from p2pmods.protocol.replication.messages import MAX_CONFIRMED, ConfirmKept, KeptFiles
 from p2pmods.protocol.replication.needs import Need, parse_need

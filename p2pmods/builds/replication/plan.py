@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.known.registry import KnownProject, Projects
     from p2pmods.builds.projects.retention.inventory import Inventory, KeptFile
     from p2pmods.builds.projects.retention.last_copies import LastCopies
-    from p2pmods.builds.projects.retention.last_needs import LastNeeds
+    from p2pmods.builds.projects.retention.needs_record import NeedsRecord
     from p2pmods.builds.replication.extras import Extras
     from p2pmods.builds.replication.toolchains import Toolchains
     from p2pmods.config.privacy.privacy import Privacy
@@ -228,7 +228,7 @@ class Planner:
         projects: Sequence[KnownProject],
         audience: Audience,
         own: Mapping[Need, KeptFile],
-        record: LastNeeds,
+        record: NeedsRecord,
     ) -> dict[bytes, ProjectSet]:
         entry_for = cache(partial(self._entry, team, own))
         is_included = cache(partial(audience.includes, team.name))
@@ -316,7 +316,7 @@ class Planner:
             return Need(need.name)
         return None
 
-    def _irreplaceable_sets(self, team: TeamView, record: LastNeeds) -> dict[bytes, ProjectSet]:
+    def _irreplaceable_sets(self, team: TeamView, record: NeedsRecord) -> dict[bytes, ProjectSet]:
         """Return the set of the versions that were published here, and those that pass on other members' files."""
         own = record.entries[OWN_PUBLISHED].needs if OWN_PUBLISHED in record.entries else ()
         published = self._entries(team, (need for need in own if team.is_team_module(need.path)))
@@ -354,7 +354,11 @@ class Planner:
     # Teammates' sets
 
     def _place(
-        self, plan: Plan, teams: Sequence[TeamView], own: Mapping[Demand, Mapping[Need, KeptFile]], record: LastNeeds
+        self,
+        plan: Plan,
+        teams: Sequence[TeamView],
+        own: Mapping[Demand, Mapping[Need, KeptFile]],
+        record: NeedsRecord,
     ) -> None:
         """Spend the budget in order of demand. At each level, this machine's own files come first."""
         offers, here = self._find_offers(plan, [team for team in teams if team.role.keeps], record)
@@ -415,7 +419,7 @@ class Planner:
         return lacking
 
     def _find_offers(
-        self, plan: Plan, teams: Sequence[TeamView], record: LastNeeds
+        self, plan: Plan, teams: Sequence[TeamView], record: NeedsRecord
     ) -> tuple[dict[Candidate, _Offer], set[Need]]:
         """Return the teammates' sets that this node may keep, and the announced files that it has."""
         offers: dict[Candidate, _Offer] = {}

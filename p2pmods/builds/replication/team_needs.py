@@ -16,8 +16,9 @@ import hashlib
 from collections import defaultdict
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.builds.projects.retention import last_needs
-from p2pmods.builds.projects.retention.last_needs import ANY_MEMBER, INHERITED, Owner, State, Told
+from p2pmods.builds.projects.retention import needs_record
+from p2pmods.builds.projects.retention.announced_files import AnnouncedFiles
+from p2pmods.builds.projects.retention.needs_record import ANY_MEMBER, INHERITED, Owner, State
 from p2pmods.builds.replication.team import read_catalogs
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.replication.catalogs import ProjectSet, keepers
@@ -30,7 +31,8 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Container, Iterable, Mapping
     from pathlib import Path
 
-    from p2pmods.builds.projects.retention.last_needs import LastNeeds, Sighting
+    from p2pmods.builds.projects.retention.needs_record import NeedsRecord
+    from p2pmods.builds.projects.retention.observation import Observation
     from p2pmods.builds.replication.team import Team
     from p2pmods.config.state.joined_swarms import PrivateSwarm
     from p2pmods.protocol.replication.catalogs import Catalogs
@@ -80,12 +82,12 @@ class TeamNeeds:
         swarm = Swarm(team.name, team.secret)
         return cls(swarm, team.team_id, saved_node_id(data) or "", read_catalogs(data, swarm), None)
 
-    def add_to(self, sighting: Sighting) -> None:
-        """Add the teammates' projects to `sighting`."""
+    def add_to(self, seen: Observation) -> None:
+        """Add the teammates' projects to `seen`."""
         catalogs = self._catalogs
-        sighting.teams.add(self.key)
-        sighting.present.update((self.key, member) for member in present_members(catalogs.members))
-        sighting.expired.update((self.key, member) for member in present_members(catalogs.expired))
+        seen.teams.add(self.key)
+        seen.present.update((self.key, member) for member in present_members(catalogs.members))
+        seen.expired.update((self.key, member) for member in present_members(catalogs.expired))
         sets = {**catalogs.expired_sets, **catalogs.sets}
         for node, catalog in {**catalogs.expired, **catalogs.members}.items():
             member = member_name(node)
@@ -93,22 +95,22 @@ class TeamNeeds:
             lists = decode_dropped(catalog.announcement)
             own = lists.pop(member, Dropped())
             if present_members({node: catalog}):
-                sighting.signed[self.key, member] = own._replace(serial=serial)
-            sighting.repeated += [((self.key, other), item) for other, item in lists.items()]
+                seen.dropped[self.key, member] = own._replace(serial=serial)
+            seen.dropped_secondhand += [((self.key, other), item) for other, item in lists.items()]
             if node == self._node:
                 summaries = (item for item in catalog.announcement.sets if item.is_project or item.id == REPOSITORIES)
-                sighting.announced[self.key] = {item.id: sets[item.digest].needs for item in summaries}
+                seen.announced[self.key] = {item.id: sets[item.digest].needs for item in summaries}
                 continue
             for summary in catalog.announcement.sets:
                 needs = sets[summary.digest].needs
                 if (other := passed_on_for(summary.id)) and other != member:
-                    seen = lists.get(other, Dropped(serial)).serial  # An older node does not say.
-                    files = sighting.passed_on.setdefault(Owner(self.key, other, INHERITED), {})
-                    files.update({need: max(seen, files.get(need, 0)) for need in needs})
+                    known = lists.get(other, Dropped(serial)).serial  # An older node does not say.
+                    files = seen.passed_on.setdefault(Owner(self.key, other, INHERITED), {})
+                    files.update({need: max(known, files.get(need, 0)) for need in needs})
                 elif summary.id != USED:
                     is_published = summary.id == PUBLISHED or passed_on_for(summary.id) == member
-                    owner = Owner(self.key, member, last_needs.PUBLISHED if is_published else summary.id.hex())
-                    sighting.needs[owner] = sighting.needs.get(owner, ()) + needs
+                    owner = Owner(self.key, member, needs_record.PUBLISHED if is_published else summary.id.hex())
+                    seen.needs[owner] = seen.needs.get(owner, ()) + needs
 
     def holders(self, needs: Collection[Need], *, only_online: bool) -> dict[Need, set[str]]:
         """Return the other members that announce or keep each file."""
@@ -154,7 +156,7 @@ class TeamNeeds:
             names.update(need.name for need in zips - unreported.among(zips))
         return names
 
-    def needs_in(self, record: LastNeeds) -> set[Need]:
+    def needs_in(self, record: NeedsRecord) -> set[Need]:
         """Return the needs of the teammates' projects, and those of this machine's that the team knows of."""
         announced = self.announced()
         theirs = (entry.needs for owner, entry in record.entries.items() if owner.team == self.key)
@@ -162,7 +164,7 @@ class TeamNeeds:
 
 
 def needs_to_pass_on(
-    record: LastNeeds, team: str, members: Mapping[str, Catalog], vanished: Collection[str]
+    record: NeedsRecord, team: str, members: Mapping[str, Catalog], vanished: Collection[str]
 ) -> dict[str, set[Need]]:
     """Return the irreplaceable files that each member no longer offers itself. `team` is a `team_key`."""
     present = present_members(members)
@@ -177,7 +179,7 @@ def needs_to_pass_on(
 
 
 def dropped_to_announce(
-    record: LastNeeds,
+    record: NeedsRecord,
     team: str,
     node: str,
     members: Mapping[str, Catalog],
@@ -191,10 +193,10 @@ def dropped_to_announce(
     """
     own = member_name(node)
     lists = {}
-    if (told := record.told.get(team, Told())).dropped:
+    if (announced := record.announced.get(team, AnnouncedFiles())).dropped:
         needed = {item for name, item in sets.items() if name != USED and passed_on_for(name) in ("", own)}
         names = {need.name for item in needed for need in item.needs}
-        lists[own] = told.to_announce(names)
+        lists[own] = announced.to_announce(names)
     passed_on = _public_zips(item for name, item in sets.items() if passed_on_for(name))
     if unreported := sorted(file_id(need) for need in passed_on if need.name not in reported):
         lists[_UNREPORTED] = Dropped(ids=tuple(unreported))

@@ -21,7 +21,7 @@ from p2pmods.builds.projects.git.location import locate, module_paths
 from p2pmods.builds.projects.known.registry import BuildSettings, Projects
 from p2pmods.builds.projects.requirements.needs import Needs, needs_of
 from p2pmods.builds.projects.retention.inventory import KeptFile
-from p2pmods.builds.projects.retention.last_needs import LastNeeds
+from p2pmods.builds.projects.retention.needs_record import NeedsRecord
 from p2pmods.builds.projects.retention.used_files import UsedFiles
 from p2pmods.builds.replication.extras import Extras
 from p2pmods.builds.replication.plan import Planner, Role, TeamView
@@ -92,7 +92,7 @@ class Laptop:
         )
         inventory = SimpleNamespace(trim=bool, find=lambda needs: dict.fromkeys(needs, KeptFile(1, True)))
         store = SimpleNamespace(vanished=SimpleNamespace(names=frozenset, reported=frozenset))
-        last_copies = SimpleNamespace(record=LastNeeds, check_directories=lambda: None, irreplaceable=dict)
+        last_copies = SimpleNamespace(record=NeedsRecord, check_directories=lambda: None, irreplaceable=dict)
         extras = Extras(self.projects, self.used, privacy)
         planner = Planner(
             self.projects,

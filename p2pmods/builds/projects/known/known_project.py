@@ -5,10 +5,11 @@ from __future__ import annotations
 import math
 import secrets
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from p2pmods.builds.projects.git.location import UNKNOWN, Location
-from p2pmods.builds.projects.known.privacy_hints import PrivacyHints
+from p2pmods.builds.projects.known.privacy_hints import PrivacyHints, Search
 from p2pmods.go.gomod.paths import TOOLCHAIN_PATH
 from p2pmods.protocol.replication.needs import Need
 
@@ -53,6 +54,8 @@ class Committed:
     go_lines: frozenset[GoLine] = frozenset()  # those that choose the toolchains of the fetched commits
     incoming: tuple[Need, ...] = ()  # those of the `fetched` needs that the upstream of the current branch has
     old: tuple[Need, ...] = ()  # those of the `rest` that only old releases need, or only go.work.sum lists
+    scripted: frozenset[str] = frozenset()  # as in `PrivacyHints`, for all needs and from the commits too
+    unsearched: frozenset[str] = frozenset()  # the paths that only commits need whose search is incomplete
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +88,8 @@ class KnownProject:
     is_added: bool = False  # by `p2pmods projects add`, so it never rests
     is_confirmed: bool = field(default=False, kw_only=True)  # its `settings` are those for downloading its modules
     confirmed_private: tuple[PrivateLists, ...] = field(default=(), kw_only=True)  # `settings` always include these
+    confirmed_paths: frozenset[str] = field(default=frozenset(), kw_only=True)  # doubtful until a download
+    has_run_get: bool = field(default=False, kw_only=True)  # `p2pmods get` has confirmed its settings
     hints: PrivacyHints = field(default=PrivacyHints(), kw_only=True)
     mount: str = field(default="", kw_only=True)  # the mount point of its disk, if that is known
     missing_since: float = field(default=0.0, kw_only=True)  # when its directory was found to be gone, or 0
@@ -97,6 +102,15 @@ class KnownProject:
     def repository(self) -> str:
         """The name of its repository, which all worktrees share. A project outside a repository stands for itself."""
         return self.location.repository or self.real_path or self.directory
+
+    @property
+    def scripted(self) -> frozenset[str]:
+        """The patterns of the needed owners that its working tree or its commits mention."""
+        return self.hints.scripted | self.committed.scripted
+
+    def has_searched_for(self, paths: Iterable[str]) -> bool:
+        """Return whether its working tree has been searched since it began to need `paths`."""
+        return self.hints.search is not Search.PENDING and {need.path for need in self.listed}.issuperset(paths)
 
     @property
     def checkout(self) -> Whereabouts:
@@ -153,6 +167,17 @@ def distinct(projects: Iterable[KnownProject]) -> list[KnownProject]:
     return list(found.values())
 
 
+class NeedList(tuple[Need, ...]):  # noqa: SLOT001  # A subclass of tuple can have no slots.
+    """A tuple that remembers its hash, so that a list that thousands of projects share is cheap as a key."""
+
+    def __hash__(self) -> int:
+        return self._hash
+
+    @cached_property
+    def _hash(self) -> int:
+        return super().__hash__()
+
+
 class NeedPool:
     """Makes equal needs, and equal tuples of them, one object. It starts with those of `projects`."""
 
@@ -165,7 +190,7 @@ class NeedPool:
         if id(needs) in self._by_id:  # A tuple does not remember its hash.
             return needs
         if (shared := self._lists.get(needs)) is None:
-            shared = tuple(self._needs.setdefault(need, need) for need in needs)
+            shared = NeedList(self._needs.setdefault(need, need) for need in needs)
             self._lists[shared] = shared
             self._by_id[id(shared)] = shared
         return shared

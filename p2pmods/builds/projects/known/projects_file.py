@@ -24,8 +24,9 @@ from p2pmods.builds.projects.known.known_project import (
     BuildSettings,
     Committed,
     KnownProject,
+    NeedList,
 )
-from p2pmods.builds.projects.known.privacy_hints import PrivacyHints
+from p2pmods.builds.projects.known.privacy_hints import PrivacyHints, Search
 from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.state_file import StateFile
 from p2pmods.config.values.private_lists import decode_lists, encode_lists
@@ -135,6 +136,8 @@ def _encode_use(project: KnownProject) -> dict[str, Any]:
         "added": project.is_added,
         "settings_confirmed": project.is_confirmed,
         "confirmed_private": encode_lists(project.confirmed_private),
+        "confirmed_paths": sorted(project.confirmed_paths),
+        "has_run_get": project.has_run_get,
         "local": project.is_local,
         "private": encode_lists(project.settings.private),
         "toolchain": project.settings.toolchain,
@@ -155,10 +158,12 @@ def _to_json(saved: Saved) -> dict[str, Any]:
             **_encode_use(project),
             **{name: texts[id(project.lists[name])] for name in _NEED_LISTS},
             "go_lines": sorted(project.go_lines),
-            "hints_complete": project.hints.is_complete,
+            "hints_complete": project.hints.overall_search is Search.COMPLETE,
+            "search": project.hints.search.name,
+            "unsearched": sort(project.committed.unsearched),
             "vendored": project.hints.is_vendored,
             "owners": sort(project.hints.owners),
-            "scripted_private": ",".join(sort(project.hints.scripted)),
+            "scripted_private": ",".join(sort(project.scripted)),
             "problem": project.problem,
             "stamp": saved.stamps.get(project.directory, ""),
             "rest": rests.setdefault(texts[id(project.rest)], len(rests)),
@@ -227,8 +232,9 @@ def _parse(journal: Path, saved: Any) -> Saved:
     if isinstance(saved, list):
         return Saved(list(map(_parse_first_format, saved)))
     needs = list(map(parse_need, saved["needs"]))
-    decode = cache(partial(decode_numbers, table=needs))  # This also makes equal lists one object.
+    decode = cache(lambda text: NeedList(decode_numbers(text, needs)))  # This also makes equal lists one object.
     decode_paths = cache(lambda paths: frozenset(map(str, paths)))
+    paths_in = cache(lambda *lists: frozenset(need.path for needs in lists for need in needs))
     rests = list(map(decode, saved.get("rests", ())))
 
     def parse_project(item: Any) -> KnownProject:
@@ -239,7 +245,10 @@ def _parse(journal: Path, saved: Any) -> Saved:
         plain = BuildMode(toolchain=str(item["toolchain"]), at=float(item["at"]))
         modules = {name: decode_paths(tuple(paths)) for name, paths in item.get("committed_modules", {}).items()}
         is_confirmed = bool(item.get("settings_confirmed"))
-        scripted = filter(None, str(item.get("scripted_private", "")).split(","))
+        scripted = decode_paths(tuple(filter(None, str(item.get("scripted_private", "")).split(","))))
+        rest = rests[item["rest"]] if "rest" in item else ()
+        # An earlier release has searched no commit.
+        unsearched = decode_paths(tuple(item["unsearched"])) if "unsearched" in item else paths_in(fetched, rest)
         return KnownProject(
             str(item["directory"]),
             float(item["at"]),
@@ -251,7 +260,7 @@ def _parse(journal: Path, saved: Any) -> Saved:
             bool(item["local"]),
             str(item["real_path"]),
             bytes.fromhex(item["id"]).ljust(ID_SIZE)[:ID_SIZE],
-            rest=rests[item["rest"]] if "rest" in item else (),
+            rest=rest,
             modes=tuple(map(BuildMode.from_json, item.get("modes", ()))) or (plain,),
             expired_modes=tuple(map(BuildMode.from_json, item.get("expired_modes", ()))),
             go_lines=_parse_go_lines(item.get("go_lines", ())),
@@ -261,11 +270,14 @@ def _parse(journal: Path, saved: Any) -> Saved:
             missing_since=float(item.get("missing_since", 0)),
             is_deleted=bool(item.get("deleted")),
             confirmed_private=decode_lists(item.get("confirmed_private", item["private"] if is_confirmed else ())),
+            confirmed_paths=decode_paths(tuple(item.get("confirmed_paths", ()))),
+            has_run_get=bool(item.get("has_run_get")),
             hints=PrivacyHints(
                 owners=decode_paths(tuple(item.get("owners", ()))),
-                scripted=decode_paths(tuple(scripted)),
+                scripted=scripted,
                 is_vendored=bool(item.get("vendored")),
                 is_complete=bool(item.get("hints_complete")),
+                search=Search.__members__.get(str(item.get("search")), Search.PENDING),
             ),
             checked_out_at=float(item.get("checked_out_at", 0)),
             location=location,
@@ -275,6 +287,8 @@ def _parse(journal: Path, saved: Any) -> Saved:
                 _parse_go_lines(item.get("committed_go_lines", ())),
                 decode(item.get("incoming", "")),
                 rests[item["old"]] if "old" in item else (),
+                scripted,
+                unsearched,
             ),
         )
 

@@ -2,8 +2,8 @@
 
 Most files can be downloaded again, but this machine may have the last copy of a private version, or of one that has
 vanished from the upstream. Before such a file is deleted, the node must know whether a project needs it and whether a
-teammate has it. The record in `last_needs.py` answers the first question, and the teammates' announcements answer the
-second.
+teammate has it. The record in `needs_record.py` answers the first question, and the teammates' announcements answer
+the second.
 """
 
 from __future__ import annotations
@@ -20,11 +20,14 @@ import trio
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import StoreError
 from p2pmods.base.system.state_files import DamagedFile
-from p2pmods.builds.projects.known.known_project import Whereabouts, distinct
+from p2pmods.builds.projects.known.known_project import NeedList, Whereabouts, distinct
 from p2pmods.builds.projects.retention.checkouts import CheckoutWatch
-from p2pmods.builds.projects.retention.last_needs import MERGED, PUBLISHED, Entry, LastNeeds, Owner, Sighting, State
 from p2pmods.builds.projects.retention.missing_projects import missing_project_reports, needed_only_by
+from p2pmods.builds.projects.retention.needs_record import MERGED, PUBLISHED, Entry, NeedsRecord, Owner, State
+from p2pmods.builds.projects.retention.observation import Observation
 from p2pmods.builds.projects.retention.protections import find_protections
+from p2pmods.builds.projects.retention.record_file import decode_record, encode_record
+from p2pmods.builds.projects.retention.record_update import update_record
 from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.state_file import StateFile
 from p2pmods.protocol.replication.needs import MAX_NAME, Need
@@ -41,7 +44,7 @@ if TYPE_CHECKING:
 
 OWN_PUBLISHED: Final = Owner("", "", PUBLISHED)
 _POLLS_PER_CHECK: Final = 3  # of the projects' directories
-_POLLS_PER_SAVE: Final = 12  # while only the projects in sight change, which are saved elsewhere too
+_POLLS_PER_SAVE: Final = 12  # while only the listed projects change, which are saved elsewhere too
 
 
 class KnownTeam(Protocol):
@@ -49,11 +52,11 @@ class KnownTeam(Protocol):
 
     name: str
 
-    def add_to(self, sighting: Sighting) -> None: ...
+    def add_to(self, seen: Observation) -> None: ...
 
     def holders(self, needs: Collection[Need], *, only_online: bool) -> Mapping[Need, set[str]]: ...
 
-    def needs_in(self, record: LastNeeds) -> set[Need]: ...
+    def needs_in(self, record: NeedsRecord) -> set[Need]: ...
 
     def announced(self) -> set[str]: ...
 
@@ -63,7 +66,7 @@ class KnownTeam(Protocol):
 
 
 class LastCopies:
-    """Keeps the `LastNeeds` up to date. Only a running node `saves` them, by flushing `file`.
+    """Keeps the `NeedsRecord` up to date. Only a running node `saves` them, by flushing `file`.
 
     The methods are thread-safe. They block, and raise StoreError if the record or the index cannot be read.
     """
@@ -84,8 +87,8 @@ class LastCopies:
         self._saves = saves
         self._watch = CheckoutWatch(projects)
         self.file = StateFile(store.data, DeclaredFile.LAST_NEEDS)
-        self._record: LastNeeds | None = None
-        self._saved: LastNeeds | None = None
+        self._record: NeedsRecord | None = None
+        self._saved: NeedsRecord | None = None
         self._saved_at = -math.inf
         self._save_interval = 0.0
 
@@ -134,13 +137,13 @@ class LastCopies:
             return False
         if saved is None or time.monotonic() >= self._saved_at + self._save_interval:
             return True
-        return record.out_of_sight != saved.out_of_sight
+        return record.irrecoverable_entries != saved.irrecoverable_entries
 
-    def record(self) -> LastNeeds:
+    def record(self) -> NeedsRecord:
         """Return the record, including all that the node can see now. This writes nothing."""
         with self.file.lock:
             before = self._record or self._read()
-            self._record = before.after(self._look(before), self._inventory.find)
+            self._record = update_record(before, self._look(before), self._inventory.find)
             if self._is_save_due():
                 self._save_later(self._record)
             return self._record
@@ -160,8 +163,8 @@ class LastCopies:
     def needs_of_deleted(self) -> set[Need]:
         """Return the needs of the projects that have moved on. A removed one has none."""
         projects = self._projects.moved_on()
-        lists = {id(needs): needs for item in projects for needs in (item.listed, item.fetched, item.rest)}
-        return set[Need]().union(*lists.values())
+        lists = {needs for item in projects for needs in (item.listed, item.fetched, item.rest)}
+        return set[Need]().union(*lists)
 
     def missing_projects(self) -> list[MissingProject]:
         """Return the missing projects that alone protect an irreplaceable version. Call `check_directories` first."""
@@ -194,9 +197,9 @@ class LastCopies:
             for project in distinct(projects)
             for need in project.needs(self._projects.platforms)
         }
-        rests = {id(project.rest): project.rest for project in projects}
-        rest = {need.name: Demand.REPOSITORY for needs in rests.values() for need in needs}
-        return Interest({**rest, **team_demand, **own}, record.names, frozenset(record.former))
+        rests = {project.rest for project in projects}
+        rest = {need.name: Demand.REPOSITORY for needs in rests for need in needs}
+        return Interest({**rest, **team_demand, **own}, record.names, frozenset(record.released))
 
     def irreplaceable(self, needs: Iterable[Need]) -> dict[Need, KeptFile]:
         """Return those private or vanished files that are in the data directory."""
@@ -231,48 +234,48 @@ class LastCopies:
         alone = {need._replace(size=file.size) for need, file in zips.items() if not holders[need]}
         return sorted(alone)
 
-    def _look(self, before: LastNeeds) -> Sighting:
-        sighting = Sighting()
+    def _look(self, before: NeedsRecord) -> Observation:
+        seen = Observation()
         for project in self._projects.known():
-            sighting.checkouts[project.directory] = project.checkout
+            seen.checkouts[project.directory] = project.checkout
             if self._projects.has_moved_on(project):
-                sighting.moved_on.add(project.directory)
+                seen.ended.add(project.directory)
                 continue
             for part, needs in (("listed", project.listed), ("fetched", project.fetched), ("rest", project.rest)):
                 owner = Owner("", "", f"{part} {project.directory}")
-                sighting.needs[owner] = needs
+                seen.needs[owner] = needs
                 if project.problem:
-                    sighting.incomplete.add(owner)
+                    seen.incomplete.add(owner)
         may_be_added = self._projects.exclusions.confirmed is not None  # The list was lost.
-        for name in {owner.directory for owner in before.entries} - {"", *sighting.checkouts}:
+        for name in {owner.directory for owner in before.entries} - {"", *seen.checkouts}:
             checkout = before.checkouts.get(name) or Whereabouts(name, self._projects.clock(), may_be_added)
             checkout = self._watch.changes.get(checkout, checkout)
-            sighting.checkouts[name] = checkout
+            seen.checkouts[name] = checkout
             if self._projects.has_moved_on(checkout) or self._projects.exclusions.removes_checkout(checkout):
-                sighting.moved_on.add(name)
-        sighting.needs[OWN_PUBLISHED] = _encodable(map(Need._make, self._store.file_rows.published_files()))
-        sighting.incomplete.add(OWN_PUBLISHED)  # The index does not list a file that was damaged.
+                seen.ended.add(name)
+        seen.needs[OWN_PUBLISHED] = _encodable(map(Need._make, self._store.file_rows.published_files()))
+        seen.incomplete.add(OWN_PUBLISHED)  # The index does not list a file that was damaged.
         for team in self.teams():
-            team.add_to(sighting)
-        return sighting
+            team.add_to(seen)
+        return seen
 
-    def _read(self) -> LastNeeds:
-        saved = self.file.load(partial(LastNeeds.from_json, share=self._projects.share), LastNeeds.to_json)
+    def _read(self) -> NeedsRecord:
+        saved = self.file.load(partial(decode_record, share=self._projects.share), encode_record)
         if isinstance(self.file.damage, DamagedFile):
             self.file.log_damage()
             return self._everything()
         if self.file.damage is not None:
             raise StoreError(str(self.file.damage))
-        self._saved = saved or LastNeeds()
+        self._saved = saved or NeedsRecord()
         return self._saved
 
-    def _everything(self) -> LastNeeds:
+    def _everything(self) -> NeedsRecord:
         """Return the record to assume if the real one is lost."""
         needs = (Need(str(file.key), file.h1) for file in self._store.kept.all() if file.h1)
-        return LastNeeds({Owner("", "", MERGED): Entry(_encodable(needs), State.DELISTED)})
+        return NeedsRecord({Owner("", "", MERGED): Entry(NeedList(_encodable(needs)), State.DELISTED)})
 
-    def _save_later(self, record: LastNeeds) -> None:
-        self.file.save_later(record.to_json)
+    def _save_later(self, record: NeedsRecord) -> None:
+        self.file.save_later(partial(encode_record, record))
         self._saved = record
         self._saved_at = time.monotonic()
 

@@ -15,11 +15,11 @@ if TYPE_CHECKING:
 
     from p2pmods.base.reports.projects import MissingProject
     from p2pmods.builds.projects.known.known_project import Whereabouts
-    from p2pmods.builds.projects.retention.last_needs import LastNeeds
+    from p2pmods.builds.projects.retention.needs_record import NeedsRecord
     from p2pmods.protocol.replication.needs import Need
 
 
-def needed_only_by(record: LastNeeds, directories: Container[str]) -> set[Need]:
+def needed_only_by(record: NeedsRecord, directories: Container[str]) -> set[Need]:
     """Return the zips that nothing protects but this machine's projects in `directories`."""
     theirs = {entry.needs for owner, entry in record.entries.items() if owner.directory in directories}
     others = {entry.needs for owner, entry in record.entries.items() if owner.directory not in directories}
@@ -28,7 +28,7 @@ def needed_only_by(record: LastNeeds, directories: Container[str]) -> set[Need]:
 
 
 def missing_project_reports(
-    record: LastNeeds, missing: Mapping[str, Whereabouts], zips: Container[str], grace_period: float
+    record: NeedsRecord, missing: Mapping[str, Whereabouts], zips: Container[str], grace_period: float
 ) -> list[MissingProject]:
     """Describe the `missing` projects that need some of the `zips`. The one whose protection ends first is first."""
 

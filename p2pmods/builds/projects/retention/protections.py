@@ -6,7 +6,7 @@ from collections import defaultdict
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.builds.projects.retention.last_needs import PUBLISHED, State
+from p2pmods.builds.projects.retention.needs_record import PUBLISHED, State
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Container
@@ -14,7 +14,8 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.projects import ProtectionReport
     from p2pmods.builds.projects.known.registry import Projects
     from p2pmods.builds.projects.retention.checkouts import CheckoutWatch
-    from p2pmods.builds.projects.retention.last_needs import LastNeeds, Owner, Sighting
+    from p2pmods.builds.projects.retention.needs_record import NeedsRecord, Owner
+    from p2pmods.builds.projects.retention.observation import Observation
 
 
 class Cause(StrEnum):
@@ -45,12 +46,12 @@ _TEXTS: Final = {
 
 
 def find_protections(
-    record: LastNeeds, sighting: Sighting, projects: Projects, watch: CheckoutWatch, zips: Collection[str]
+    record: NeedsRecord, seen: Observation, projects: Projects, watch: CheckoutWatch, zips: Collection[str]
 ) -> list[ProtectionReport]:
     """Return everything that protects some of the `zips`. Blocks."""
-    lists = {id(entry.needs): entry.needs for entry in record.entries.values()}
-    versions = {key: [need.name for need in needs if need.name in zips] for key, needs in lists.items()}
-    entries = {owner: entry for owner, entry in record.entries.items() if versions[id(entry.needs)]}
+    lists = {entry.needs for entry in record.entries.values()}
+    versions = {needs: [need.name for need in needs if need.name in zips] for needs in lists}
+    entries = {owner: entry for owner, entry in record.entries.items() if versions[entry.needs]}
     listed = {item.directory for item in projects.known()} - projects.missing
     absent = watch.find_absent({owner.directory for owner in entries} - {""})
     groups: dict[tuple[Cause, str, str], set[str]] = defaultdict(set)
@@ -58,10 +59,10 @@ def find_protections(
         if owner.project == PUBLISHED:
             group = Cause.PUBLISHED, "", ""
         elif owner.team:
-            group = _team_cause(owner, state, sighting), "", owner.team.rpartition(":")[0]
+            group = _team_cause(owner, state, seen), "", owner.team.rpartition(":")[0]
         else:
             group = _own_cause(owner.directory, listed, absent), owner.directory, ""
-        groups[group].update(versions[id(needs)])
+        groups[group].update(versions[needs])
     return [
         {
             "reason": cause,
@@ -81,9 +82,9 @@ def _own_cause(directory: str, listed: Container[str], absent: Container[str]) -
     return Cause.PROJECT if directory in listed else Cause.FORGOTTEN
 
 
-def _team_cause(owner: Owner, state: State, sighting: Sighting) -> Cause:
-    if owner.team not in sighting.teams:
+def _team_cause(owner: Owner, state: State, seen: Observation) -> Cause:
+    if owner.team not in seen.teams:
         return Cause.LEFT
     if state is State.DELISTED:
         return Cause.UNLISTED
-    return Cause.TEAMMATE if sighting.is_present(owner) else Cause.ABSENT
+    return Cause.TEAMMATE if seen.is_present(owner) else Cause.ABSENT

@@ -33,7 +33,8 @@ async def test_each_suggested_command_ends_the_warning(home, choice):
     assert f"nowhere else: {GREET}" in (await sandbox.p2pmods("uninstall", **PRIVATE)).out
 
     [command] = (words for words in map(shlex.split, re.findall("`(.*?)`", warning["hint"])) if choice in words)
-    done = await sandbox.p2pmods(*command[1:], cwd=new, **PRIVATE)
+    arguments = command[command.index("p2pmods") + 1 :]  # It may start with the sandbox's variables.
+    done = await sandbox.p2pmods(*arguments, cwd=new, **PRIVATE)
     assert done.status == 0, done.err
     assert await warnings() == []
     assert (str(GREET) in (await sandbox.p2pmods("uninstall", **PRIVATE)).out) == (choice == "get")
