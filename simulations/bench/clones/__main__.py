@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from simulations.bench.children import BenchFailed
 from simulations.bench.clones.commands import Command, outage_commands, rival_commands
-from simulations.bench.clones.company import NEW_VERSION, OLD_VERSION, make_private, publish_libraries
+from simulations.bench.clones.company import NEW_VERSION, OLD_VERSION, make_private, private_owners, publish_libraries
 from simulations.bench.clones.history import Clone
 from simulations.bench.clones.laptops import are_readable
 from simulations.bench.clones.mirror import GrowingMirror
@@ -100,6 +100,7 @@ def _prepare(workspace: Workspace, mirror: GrowingMirror, paths: list[Path], gos
     origins = workspace.disk / "origins"
     origins.mkdir()
     clones = [make_private(Clone.at(path), origins) for path in paths]
+    print(f"GOPRIVATE={','.join(private_owners(clones))}", end="\n\n", flush=True)
     for version in (OLD_VERSION, NEW_VERSION):
         publish_libraries(host, clones, version)
     with mirror.locked():
@@ -108,7 +109,9 @@ def _prepare(workspace: Workspace, mirror: GrowingMirror, paths: list[Path], gos
         by_rival = _working_online(mirror, host, (command for clone in clones for command in rival_commands(clone)))
         progress("filling the mirror")
         mirror.fill(clones, host)
-    return Scenario(clones, commands, by_rival, mirror.modules, gosumdb, wait)
+        for clone in clones:
+            mirror.import_own_modules(clone)
+    return Scenario(clones, commands, by_rival, mirror.modules, mirror.own_modules, gosumdb, wait)
 
 
 def _report_purposes(outcomes: Mapping[str, Outcome], purposes: Purposes, logs: Path | None) -> None:

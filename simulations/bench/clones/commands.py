@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.go.gomod import semver
-from simulations.bench.clones.company import PRIVATE_IMPORTER, PRIVATE_OWNER
+from simulations.bench.clones.company import PRIVATE_IMPORTER, is_private, private_owners
 from simulations.bench.clones.makefiles import tools_in, tools_of_targets
 from simulations.bench.everyday.mirrors import REQUIREMENT
 
@@ -125,7 +125,7 @@ def _fetched_upgrades(clone: Clone, go_mod: str) -> Iterator[str]:
     direct = dict(REQUIREMENT.findall(re.sub(".*// indirect", "", text)))
     for ref in (clone.main, *clone.recent_branches()):
         for path, version in REQUIREMENT.findall(clone.read(ref, go_mod)):
-            is_public = f"{path} =>" not in text and not path.startswith(PRIVATE_OWNER)
+            is_public = f"{path} =>" not in text and not is_private(path, private_owners([clone]))
             if is_public and path in direct and semver.compare(version, direct[path]) > 0:
                 yield f"{path}@{version}"
 

@@ -1,19 +1,22 @@
 """Turns a clone into a company's repository, which has no license and requires a private library.
 
 The result is a new repository that borrows the clone's objects. Each commit that a command or a node may use gets a
-child with these changes and the same dates, and the refs move there. The children's IDs are the same in every run.
+child with these changes, and the refs move there. The dates of these commits and their tags all advance by the same
+number of days, as if the clone had been fetched today.
 """
 
 from __future__ import annotations
 
 import posixpath
 import re
+import time
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.testing.modzips import make_module_zip
 from simulations.bench.clones.history import ORIGIN
+from simulations.bench.clones.own_modules import movable_owner
 from simulations.bench.git_project import git
 from simulations.bench.upstream import Publisher
 from simulations.lab.github import GITHUB
@@ -32,6 +35,8 @@ OLD_VERSION: Final = "v1.0.0"
 NEW_VERSION: Final = "v1.1.0"
 _LICENSE_FILE: Final = re.compile(r"(?i)(^|/)((un)?licen[cs]e|copying)(?![a-z])[^/]*(?<!\.go)$")
 _LICENSE_HEADING: Final = "^#+ [Ll]icen[cs]e"
+_DATE: Final = re.compile(r"(?<=> )\d+(?= [+-]\d{4}$)", re.MULTILINE)  # in the headers of a commit or a tag
+_DAY: Final = 86400  # seconds
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +78,16 @@ class _Library:
         }
 
 
+def private_owners(clones: Iterable[Clone]) -> list[str]:
+    """Return the patterns of the company's GOPRIVATE."""
+    return sorted({PRIVATE_OWNER, *(clone.owner for clone in clones if clone.owner)})
+
+
+def is_private(path: str, owners: Iterable[str]) -> bool:
+    """Return whether a module path, or the path of a request, names a module of one of `owners`."""
+    return any(f"{owner.lower()}/" in path.replace("!", "").lower() for owner in owners)
+
+
 def publish_libraries(host: GitHost, clones: Iterable[Clone], version: str) -> None:
     for clone in clones:
         library = _Library(clone.name, version)
@@ -83,13 +98,15 @@ def make_private(clone: Clone, parent: Path) -> Clone:
     """Create the company's repository in `parent`. Its default branch ends with an upgrade of the library."""
     old, new = _Library(clone.name, OLD_VERSION), _Library(clone.name, NEW_VERSION)
     copy = replace(clone, path=clone.create_copy(parent))
-    children = {clone.working: _child(copy, clone.working, old)}
-    children.setdefault(clone.main, _child(copy, clone.main, old, children[clone.working]))
-    for commit in filter(None, (clone.release, clone.bisection, *clone.kept_commits())):
+    now = int(time.time())
+    age = max(now - clone.last_change(), 0) // _DAY * _DAY
+    children = {clone.working: _child(copy, clone.working, old, age)}
+    children.setdefault(clone.main, _child(copy, clone.main, old, age, children[clone.working]))
+    for commit in (*clone.used_commits, *clone.kept_commits(now=now - age)):
         if commit not in children:
-            children[commit] = _child(copy, commit, old)
-    upgrade = _child(copy, clone.main, new, children[clone.main])
-    _copy_refs(clone.path, copy.path, children)
+            children[commit] = _child(copy, commit, old, age)
+    upgrade = _child(copy, clone.main, new, age, children[clone.main])
+    _copy_refs(clone.path, copy.path, children, age)
     git(copy.path, "symbolic-ref", f"{ORIGIN}/HEAD", git(clone.path, "symbolic-ref", f"{ORIGIN}/HEAD"))
     git(copy.path, "update-ref", f"{ORIGIN}/HEAD", upgrade)
     return replace(
@@ -99,6 +116,7 @@ def make_private(clone: Clone, parent: Path) -> Clone:
         release=children.get(clone.release, ""),
         bisection=children.get(clone.bisection, ""),
         private_upgrade=upgrade,
+        owner=movable_owner(clone),
     )
 
 
@@ -112,19 +130,26 @@ def write_teammates_project(directory: Path, clones: Iterable[Clone]) -> None:
         (directory / name).write_text(text)
 
 
-def _child(clone: Clone, commit: str, library: _Library, *other_parents: str) -> str:
-    """Return a new child of `commit` that has no license and imports `library`."""
+def _child(clone: Clone, commit: str, library: _Library, age: int, *other_parents: str) -> str:
+    """Return a new child of `commit` that has no license, imports `library` and is `age` seconds younger."""
     changes = [f"0 {'0' * len(commit)}\t{name}\n" for name in _licenses(clone, commit)]
     for name, text in _changed_files(clone, commit, library).items():
         changes.append(f"100644 {_store(clone.path, 'blob', text)}\t{name}\n")
     git(clone.path, "read-tree", commit)
     git(clone.path, "update-index", "--index-info", stdin="".join(changes))
+    people = git(
+        clone.path, "log", "-1", "--format=author %an <%ae> %at +0000%ncommitter %cn <%ce> %ct +0000", commit
+    )
     headers = [
         f"tree {git(clone.path, 'write-tree', '--missing-ok')}",
         *(f"parent {parent}" for parent in (*other_parents, commit)),
-        git(clone.path, "log", "-1", "--format=author %an <%ae> %at +0000%ncommitter %cn <%ce> %ct +0000", commit),
+        _advanced(people, age),
     ]
     return _store(clone.path, "commit", "\n".join([*headers, "", f"Require {library.path} {library.version}\n"]))
+
+
+def _advanced(headers: str, seconds: int) -> str:
+    return _DATE.sub(lambda date: str(int(date[0]) + seconds), headers)
 
 
 def _licenses(clone: Clone, commit: str) -> list[str]:
@@ -144,14 +169,14 @@ def _changed_files(clone: Clone, commit: str, library: _Library) -> dict[str, st
     return {posixpath.normpath(f"{main}/{name}"): text for name, text in files.items()}
 
 
-def _copy_refs(source: Path, target: Path, children: Mapping[str, str]) -> None:
+def _copy_refs(source: Path, target: Path, children: Mapping[str, str], age: int) -> None:
     """Copy the fetched branches and the tags, and move them to the `children` of their commits."""
     fields = "--format=%(refname) %(objectname) %(*objectname)"
     updates = []
     for name, value, *tagged in map(str.split, git(source, "for-each-ref", fields, ORIGIN, "refs/tags").splitlines()):
         moved = children.get(value, value)
         if tagged and tagged[0] in children:
-            headers = git(source, "cat-file", "tag", value).partition("\n\n")[0]
+            headers = _advanced(git(source, "cat-file", "tag", value).partition("\n\n")[0], age)
             moved = _store(target, "tag", f"{headers.replace(tagged[0], children[tagged[0]])}\n\nRelease\n")
         updates.append(f"update {name} {moved}\n")
     git(target, "update-ref", "--stdin", stdin="".join(updates))

@@ -26,7 +26,7 @@ class Clone:
     """A clone and the commits that the commands use. Those that it lacks are "".
 
     `main` is on the default branch, and the developer works on the older `working`. In a company's repository,
-    `private_upgrade` follows `main` as the last commit of that branch.
+    `private_upgrade` follows `main` as the last commit of that branch, and GOPRIVATE names `owner`.
     """
 
     path: Path
@@ -35,6 +35,7 @@ class Clone:
     release: str
     bisection: str
     private_upgrade: str = ""
+    owner: str = ""
 
     @classmethod
     def at(cls, path: Path) -> Clone:
@@ -53,6 +54,19 @@ class Clone:
     def name(self) -> str:
         return self.path.name
 
+    @property
+    def used_commits(self) -> list[str]:
+        """The original commits at which commands run."""
+        return [commit for commit in (self.working, self.main, self.release, self.bisection) if commit]
+
+    def last_change(self) -> int:
+        """Return the time of the newest fetched branch or tag."""
+        times = git(self.path, "for-each-ref", "--format=%(creatordate:unix)", ORIGIN, "refs/tags")
+        return max(map(int, times.split()))
+
+    def tree(self, commit: str) -> str:
+        return git(self.path, "rev-parse", f"{commit}^{{tree}}")
+
     def recent_branches(self) -> list[str]:
         """Return the fetched branches that changed in the last 30 days, newest first."""
         lines = git(
@@ -65,14 +79,14 @@ class Clone:
         lines = git(self.path, "tag", "--sort=-creatordate", "--format=%(refname) %(objectname) %(*objectname)")
         return list({commit: name for name, *_, commit in map(str.split, lines.splitlines())}.values())
 
-    def kept_commits(self) -> list[str]:
-        """Return the commits whose modules a node may download."""
+    def kept_commits(self, *, now: float) -> list[str]:
+        """Return the commits whose modules a node may download at the time `now`."""
         fields = "--format=%(refname) %(objectname) 0%(creatordate:unix) %(authoremail)"
         refs = []
         for line in git(self.path, "for-each-ref", "--sort=-version:refname", fields).splitlines():
             name, target, created, *author = line.split()
             refs.append(Ref(name, target, int(created), "".join(author)))
-        kept = (f"{ref.target}^{{commit}}" for ref in worth_keeping(refs, now=time.time()))
+        kept = (f"{ref.target}^{{commit}}" for ref in worth_keeping(refs, now=now))
         return git(self.path, "rev-parse", self.working, *kept).split()
 
     def names(self, commit: str) -> list[str]:

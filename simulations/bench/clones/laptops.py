@@ -15,7 +15,6 @@ from p2pmods.config.settings.settings import LOG_VARIABLE
 from p2pmods.config.state.data_directory import NODE_FILE
 from simulations.bench.children import BenchFailed
 from simulations.bench.clones.commands import first_error
-from simulations.bench.clones.company import PRIVATE_OWNER
 from simulations.bench.clones.history import checkout_line
 from simulations.bench.clones.results import NodeCost
 from simulations.bench.process_usage import read_usage
@@ -56,7 +55,7 @@ class DeveloperLaptop(Workstation):
     def go_downloads(self) -> Path:
         return self.directory / "go/pkg/mod/cache/download"
 
-    def prepare(self, clones: Sequence[Clone], gosumdb: str) -> None:
+    def prepare(self, clones: Sequence[Clone], gosumdb: str, owners: Iterable[str]) -> None:
         with (self.directory / ".gitconfig").open("a") as file:
             file.write("[safe]\ndirectory = *\n[gc]\nauto = 0\n")
         (self.directory / "src").mkdir()
@@ -64,7 +63,7 @@ class DeveloperLaptop(Workstation):
             clone.create_copy(self.directory / "src")
         self.host.run("chown", "-R", f"{self._user_id}:{self._user_id}", str(self.directory))
         self.run_go("telemetry", "off")
-        self.run_go("env", "-w", f"GOSUMDB={gosumdb}", f"GOPRIVATE={PRIVATE_OWNER}")
+        self.run_go("env", "-w", f"GOSUMDB={gosumdb}", f"GOPRIVATE={','.join(owners)}")
 
     def remove_checksum_records(self) -> None:
         for directory in (self.go_downloads / "sumdb", self.directory / "go/pkg/sumdb"):

@@ -11,6 +11,7 @@ import re
 import shutil
 import subprocess
 import tempfile
+import time
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -20,6 +21,7 @@ from simulations.bench.children import BenchFailed
 from simulations.bench.clones.commands import first_error, in_every_module, installed_tools, pinned_toolchain
 from simulations.bench.clones.company import PRIVATE_OWNER
 from simulations.bench.clones.history import checkout_line
+from simulations.bench.clones.own_modules import import_zip, listed_modules
 from simulations.bench.everyday.mirrors import REQUIREMENT, CacheFiller
 
 if TYPE_CHECKING:
@@ -41,8 +43,9 @@ class GrowingMirror(CacheFiller):
     def __init__(self, workspace: Workspace, proxy: Proxy, directory: Path) -> None:
         super().__init__(workspace, proxy, directory / "gopath")
         self._files.mkdir(parents=True, exist_ok=True)
+        self.own_modules = directory / "own-modules.git"  # see `import_own_modules`
         self._state_file = directory / "state.json"
-        self._errors: dict[str, str] = {}  # of the control, by commit and line; empty if it worked
+        self._errors: dict[str, str] = {}  # of the control, by tree and line; empty if it worked
         self._tried: set[str] = set()
         self._load()
 
@@ -62,7 +65,8 @@ class GrowingMirror(CacheFiller):
 
     def control(self, command: Command, host: GitHost) -> tuple[Command, list[str]]:
         """Return the command with only those lines that work online, and the errors of the others."""
-        keys = {line: f"{command.commit} {line}" for line in command.lines}
+        tree = command.clone.tree(command.commit)  # The commit changes from day to day.
+        keys = {line: f"{tree} {line}" for line in command.lines}
         if untried := [line for line in command.lines if keys[line] not in self._errors]:
             with tempfile.TemporaryDirectory(dir=self._workspace.disk) as parent:
                 copy = command.clone.create_copy(Path(parent))
@@ -84,6 +88,14 @@ class GrowingMirror(CacheFiller):
             files.update(self._listed_files(clone))
         self._add(set(map(escaped, files)) | self._metadata())
 
+    def import_own_modules(self, clone: Clone) -> None:
+        """Make a commit of each version that the commands may need from the clone's owner."""
+        modules = listed_modules(clone, clone.owner, clone.used_commits)
+        zips = {module: escaped(f"{module.path}/@v/{module.version}.zip") for module in modules}
+        self._add(set(zips.values()))
+        for module, name in zips.items():
+            import_zip(self.own_modules, module, self._files / name)
+
     def tool_zips(self, clones: Sequence[Clone]) -> set[str]:
         """Return the zips of the tools that the control has installed, and of their requirements."""
         return {file for clone in clones for tool in installed_tools(clone) for file in self._required_zips(tool)}
@@ -101,7 +113,7 @@ class GrowingMirror(CacheFiller):
     def _listed_files(self, clone: Clone) -> Iterator[str]:
         """Yield the files in go.sum files and the pinned toolchains, at every commit that a node may keep."""
         platform = "-".join(self._go(self._scratch, "env", "GOOS", "GOARCH").split())
-        for commit in clone.kept_commits():
+        for commit in clone.kept_commits(now=time.time()):
             for line in set(clone.lines(commit, _SUM_LINE, "*go.sum", "*go.work.sum")):
                 path, listed, _ = line.split()
                 version, _, go_mod = listed.partition("/")

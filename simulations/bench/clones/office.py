@@ -1,8 +1,8 @@
 """Takes an office through a day online, a `git fetch`, and an outage of the upstream and the Git host.
 
 Each side has its own LAN and uplink, where the names of Go's default proxy and checksum database lead to the mirror.
-The developer's laptop is measured. The teammate builds only the private upgrades, so it has no public module to give
-at first. The newcomer arrives during the outage.
+The developer's laptop is measured. The teammate gets only the private modules of the fetched main, so it has no
+public module to give at first. The newcomer arrives during the outage.
 """
 
 from __future__ import annotations
@@ -18,9 +18,17 @@ from urllib.parse import urlsplit
 
 from simulations.bench.children import BenchFailed
 from simulations.bench.clones.commands import NEWCOMER
-from simulations.bench.clones.company import NEW_VERSION, OLD_VERSION, publish_libraries, write_teammates_project
+from simulations.bench.clones.company import (
+    NEW_VERSION,
+    OLD_VERSION,
+    is_private,
+    private_owners,
+    publish_libraries,
+    write_teammates_project,
+)
 from simulations.bench.clones.history import checkout_line
 from simulations.bench.clones.laptops import DeveloperLaptop
+from simulations.bench.clones.own_modules import listed_modules, publish_imported
 from simulations.bench.clones.results import RIVAL, Outcome, Traffic, charged_to, progress
 from simulations.bench.remote_upstream import certificate, issue_certificate, running_tool
 from simulations.bench.request_log import read_events
@@ -57,8 +65,13 @@ class Scenario:
     commands: Sequence[Command]
     rival_commands: Sequence[Command]
     mirror: Path
+    own_modules: Path  # the repository for `publish_imported`
     gosumdb: str
     wait: float
+
+    @property
+    def owners(self) -> list[str]:
+        return private_owners(self.clones)
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,9 +95,19 @@ class _Office:
 
     def warm_cache(self) -> None:
         publish_libraries(self.git_host, self.scenario.clones, OLD_VERSION)
-        self.developer.prepare(self.scenario.clones, self.scenario.gosumdb)
+        for clone in self.scenario.clones:
+            self._publish_own_modules(clone, [clone.working])
+        self.developer.prepare(self.scenario.clones, self.scenario.gosumdb, self.scenario.owners)
         self.run_daily_commands()
         self.developer.remove_checksum_records()
+
+    def publish_upgrades(self) -> None:
+        publish_libraries(self.git_host, self.scenario.clones, NEW_VERSION)
+        for clone in self.scenario.clones:
+            self._publish_own_modules(clone, clone.used_commits)
+
+    def _publish_own_modules(self, clone: Clone, commits: Iterable[str]) -> None:
+        publish_imported(self.git_host, self.scenario.own_modules, listed_modules(clone, clone.owner, commits))
 
     def create_team(self) -> str:
         """Start both nodes, let the teammate build the private upgrades, and return the invite."""
@@ -92,9 +115,12 @@ class _Office:
         invite = find_invite(self.developer.p2pmods("team", "create", TEAM, *_ANSWERS))
         project = self.teammate.directory / "service"
         write_teammates_project(project, self.scenario.clones)
-        self.teammate.prepare([], self.scenario.gosumdb)
+        self.teammate.prepare([], self.scenario.gosumdb, self.scenario.owners)
         _join(self.teammate, invite)
         self.teammate.shell(f"{_STAND_IN_BUILD} ./...", project)
+        for clone in self.scenario.clones:
+            if modules := listed_modules(clone, clone.owner, [clone.main]):
+                self.teammate.shell(f"go mod download {' '.join(sorted(map(str, modules)))}", project)
         return invite
 
     def build_and_fetch(self) -> None:
@@ -114,7 +140,7 @@ class _Office:
         late = [command for command in self.scenario.commands if command.name == NEWCOMER]
         early = [command for command in self.scenario.commands if command not in late]
         errors = {str(command): self.developer.error_of(command) for command in early}
-        self.newcomer.prepare(self.scenario.clones, self.scenario.gosumdb)
+        self.newcomer.prepare(self.scenario.clones, self.scenario.gosumdb, self.scenario.owners)
         if invite:
             _join(self.newcomer, invite)
         errors |= {str(command): self.newcomer.error_of(command) for command in late}
@@ -156,14 +182,14 @@ def _measure(
         with running_tool(workspace, office.upstream, "gomodserver", *flags):
             progress(f"{side}: warming the module cache")
             office.warm_cache()
-            # Any earlier, the developer's clone of each library would have this version too.
-            publish_libraries(office.git_host, scenario.clones, NEW_VERSION)
+            office.publish_upgrades()  # Any earlier, the developer's clone of each library would have them too.
             invite = office.create_team() if checkout else ""
             office.build_and_fetch()
             fetched_at = time.time()
             if side == RIVAL:
                 office.run_online(scenario.rival_commands)
-                developer.run_go("env", "-w", f"GOPROXY={developer.go_downloads.as_uri()}", "GONOPROXY=none")
+                cache = developer.go_downloads.as_uri()
+                developer.run_go("env", "-w", f"GOPROXY={cache}", "GONOPROXY=none", "GOSUMDB=off")
             if checkout:
                 progress(f"{side}: waiting {scenario.wait:.0f} s for the outage")
                 time.sleep(scenario.wait)
@@ -177,7 +203,9 @@ def _measure(
             for report in ("status", "projects"):  # For the transcript.
                 developer.p2pmods(report, check=False)
         own_bytes = sum(event.size for event in events if event.client == developer.host.address)
-        return Outcome(errors, work_with_run, Traffic.of(charged), own_bytes, Traffic.of(events), cost)
+        traffic = Traffic.of(events)
+        leaks = sum(is_private(path, scenario.owners) for path in traffic.files)
+        return Outcome(errors, work_with_run, Traffic.of(charged), own_bytes, traffic, leaks, cost)
 
 
 def _host_names(workspace: Workspace, scenario: Scenario) -> tuple[str, ...]:

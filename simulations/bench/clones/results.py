@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import printable
 from simulations.bench.clones.commands import GO_GET, NEWCOMER, PRIVATE_UPGRADE
-from simulations.bench.clones.company import PRIVATE_OWNER
 from simulations.bench.clones.purposes import PURPOSES, kind_of_file
 from simulations.bench.table import align
 
@@ -90,6 +89,7 @@ class Outcome:
     traffic: Traffic  # that is charged to the developer
     own_bytes: int  # the part of it that the developer's laptop downloaded
     office: Traffic  # of all laptops
+    leaks: int  # the files that they have requested from the upstream, and that name a private module
     node: NodeCost | None
 
 
@@ -148,9 +148,7 @@ def _summary(outcome: Outcome, rival: Outcome | None) -> dict[str, str]:
         teammates_bytes = outcome.office.sizes.total() - outcome.own_bytes
         cells |= {
             "Further commands that work with `p2pmods run --`": str(len(outcome.work_with_run)),
-            "Requested files that name a private module": str(
-                sum(PRIVATE_OWNER in path for path in outcome.office.files)
-            ),
+            "Requested files that name a private module": str(outcome.leaks),
             "Laptop's downloads from the upstream, MB": f"{outcome.own_bytes / 1e6:,.0f}",
             "Laptop's downloads from the teammate, MB": f"{node.from_peers / 1e6:,.0f}",
             "Teammate's downloads from the upstream, MB": f"{teammates_bytes / 1e6:,.0f}",

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import subprocess
 import sys
 import tempfile
+import time
 from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -18,11 +20,12 @@ from p2pmods.go.gocmd.run_go import find_go
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.testing.modzips import make_module_zip
 from simulations.bench.clones.commands import first_error, outage_commands
-from simulations.bench.clones.company import PRIVATE_OWNER, make_private
+from simulations.bench.clones.company import PRIVATE_OWNER, is_private, make_private, private_owners
 from simulations.bench.clones.history import Clone
 from simulations.bench.clones.laptops import are_readable
 from simulations.bench.clones.makefiles import tools_of_targets
 from simulations.bench.clones.mirror import GrowingMirror
+from simulations.bench.clones.own_modules import import_zip, publish_imported
 from simulations.bench.clones.purposes import UNUSABLE, Purposes
 from simulations.bench.clones.results import Traffic, charged_to, format_excess
 from simulations.bench.git_project import clone, git
@@ -31,6 +34,7 @@ from simulations.bench.request_log import Event, read_events
 from simulations.bench.upstream import Publisher, go_mod
 from simulations.bench.workspace import ROOT, Proxy, open_workspace, python
 from simulations.lab.netns import unavailable_reason
+from simulations.virtual.git_repos import GitHost
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -163,6 +167,54 @@ def test_every_ref_of_a_company_has_a_private_dependency_and_no_license(tmp_path
 
 
 @pytest.mark.slow
+def test_branches_and_tags_of_an_old_clone_advance_by_the_same_time(tmp_path: Path) -> None:
+    origin = tmp_path / "origin"
+    write(origin, {"go.mod": "module m\n"})
+    git(origin, "tag", "v1.0.0", commit(origin, 1))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("GIT_COMMITTER_DATE", "2024-02-02T12:00:00")
+        git(origin, "tag", "-am", "release", "v1.1.0", commit(origin, 2))
+    commit(origin, 3)
+    public = clone(origin, tmp_path / "clones/app")
+    company = make_private(Clone.at(public), tmp_path)
+    dates = ("for-each-ref", "--format=%(creatordate:unix)", "refs/tags", "refs/remotes/origin/main")
+    before, after = (list(map(int, git(path, *dates).split())) for path in (public, company.path))
+    assert len({new - old for old, new in zip(before, after, strict=True)}) == 1
+    assert 0 <= time.time() - max(after) < 2 * 86400
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("version", "is_named"), [("v1.0.0", True), ("v0.0.0-20240101000000-0123456789ab", False)])
+def test_goprivate_names_the_owner_if_its_modules_can_move(tmp_path: Path, version: str, is_named: bool) -> None:
+    origin = tmp_path / "origin"
+    write(origin, {"go.mod": "module m\n", "go.sum": f"github.com/Acme/lib {version} h1:x\n"})
+    commit(origin, 1)
+    public = clone(origin, tmp_path / "clones/app")
+    git(public, "remote", "set-url", "origin", "git@github.com:Acme/app.git")
+    owners = private_owners([make_private(Clone.at(public), tmp_path)])
+    assert is_private("/github.com/!acme/lib/@v/list", owners) == is_named
+    assert not is_private("/github.com/!acme-fans/lib/@v/list", owners)
+
+
+@pytest.mark.slow
+@pytest.mark.go
+@pytest.mark.parametrize("name", ["lib@v1.2.0", "lib/v2@v2.0.0", "lib/api/v3@v3.1.0"])
+def test_an_owners_module_has_the_same_hash_on_the_git_host(tmp_path: Path, name: str) -> None:
+    module, publisher = ModuleVersion(*f"github.com/acme/{name}".split("@")), Publisher()
+    files = {"go.mod": go_mod(module.path), "a b/p.go": b"package p\r\n"}
+    (tmp_path / "zip").write_bytes(make_module_zip(module, files))
+    publisher.record(module, files["go.mod"], (tmp_path / "zip").read_bytes())
+    host = GitHost(tmp_path / "host")
+    import_zip(tmp_path / "imported", module, tmp_path / "zip")
+    publish_imported(host, tmp_path / "imported", [module])
+    environ = os.environ | host.extra_env | {"GOPRIVATE": "github.com/acme", "GOFLAGS": "-modcacherw"}
+    environ["GOMODCACHE"] = str(tmp_path / "modules")
+    command = [str(find_go(environ)), "mod", "download", "-json", str(module)]
+    found = json.loads(subprocess.check_output(command, cwd=tmp_path, env=environ))
+    assert f"{module.path} {module.version} {found['Sum']}" in publisher.sums
+
+
+@pytest.mark.slow
 def test_commands_use_the_toolchain_of_their_own_commit(tmp_path: Path) -> None:
     origin, commits = tmp_path / "origin", {}
     write(origin, {"go.mod": "module m\n", "Makefile": MAKEFILE, "env.sh": "GOTOOLCHAIN=go$(cat .go-version)\n"})
@@ -243,7 +295,7 @@ async def test_three_sides_on_generated_repositories(shared_path: Path) -> None:
         "many: other modules": {"go"},
         "many: fetched main": {"go"},
         "many: private upgrade": {"go"},
-        "many: go get": {"go", "rival"},
+        "many: go get": {"go"},
         "vendored: newcomer": set(),
         "many: install": set(),
     }
