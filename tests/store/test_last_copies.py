@@ -380,7 +380,7 @@ def test_the_list_to_export_has_the_needed_content_of_a_moved_tag(store):
     for file in [pin(store, ZIP, note) for note in ("old", "new")]:
         commands = Mock(store=store)
         copies = commands.projects.last_copies
-        copies.needed.return_value = copies.only_here.return_value = [Need(str(ZIP), file.h1)]
+        copies.needed_until_removed.return_value = copies.only_here.return_value = [Need(str(ZIP), file.h1)]
         assert last_copy_report(commands, None)["go_sum"].split() == [WIDGET.path, WIDGET.version, file.h1]
 
 
