@@ -21,7 +21,7 @@ from p2pmods.builds.buildcache.index import BuildCacheIndex
 from p2pmods.builds.projects.known.registry import BuildSettings, Projects
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
-from p2pmods.builds.projects.review.path_review import PathReview
+from p2pmods.builds.projects.review.reviewer import PathReviewer
 from p2pmods.builds.replication.cache_filler import CacheFiller
 from p2pmods.builds.replication.replicator import Replicator
 from p2pmods.config.privacy.privacy import Privacy
@@ -65,7 +65,7 @@ def interrupted(owner, name, rival):
 
 def test_review_covers_a_project_that_is_visible_but_not_yet_committed(tmp_path):
     projects = Projects(tmp_path, time.time, ProjectLimits())
-    review = PathReview(projects, Mock(), Mock(), Mock(), None)
+    review = PathReviewer(projects, Mock(), Mock(), Mock(), None)
     reviewed = []
     review._review_projects = lambda: reviewed.append(len(projects.all()))
     review.update()

@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pmods.builds.projects.retention.large_graphs import LargeGraphs
-from p2pmods.builds.projects.review.path_review import PathReview
+from p2pmods.builds.projects.review.reviewer import PathReviewer
 from p2pmods.node import open_files
 from p2pmods.proxy.ingest.deferred_proofs import DeferredProofs
 from p2pmods.proxy.ingest.ingester import Ingester
@@ -42,7 +42,7 @@ class IngestParts:
     ingester: Ingester
     deferred_proofs: DeferredProofs
     prover: Prover
-    path_review: PathReview
+    path_review: PathReviewer
     stream_prover: StreamProver
     manifests: ManifestVerifier
     write_behind: WriteBehind
@@ -129,7 +129,7 @@ def build_ingest(
         ingester=ingester,
         deferred_proofs=deferred_proofs,
         prover=prover,
-        path_review=PathReview(core.projects, core.privacy, prover.module_cache_paths, store, config.module_cache),
+        path_review=PathReviewer(core.projects, core.privacy, prover.module_cache_paths, store, config.module_cache),
         stream_prover=StreamProver(prover, background, queue=prover, limits=limits.proofs),
         manifests=manifests,
         write_behind=write_behind,

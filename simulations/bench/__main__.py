@@ -27,6 +27,7 @@ from simulations.bench.large_cache import large_cache_rows
 from simulations.bench.link_throughput import link_rows
 from simulations.bench.many_projects import many_projects_rows
 from simulations.bench.mesh_overhead import cold_mesh_row, small_mesh_rows, warm_mesh_row
+from simulations.bench.owner_search import owner_search_rows
 from simulations.bench.plan import FULL, QUICK
 from simulations.bench.remote_downloads import far_rows, format_far
 from simulations.bench.remote_upstream import DEFAULT_CACHE
@@ -51,7 +52,17 @@ if TYPE_CHECKING:
 DEFAULT_PARTS: Final = ("cold", "warm", "small", "hash", "start", "mesh", "link", "peer", "zip", "huge")
 # The parts that measure a team server, in network namespaces.
 SERVER_PARTS: Final = ("bucket", "https")
-PARTS: Final = (*DEFAULT_PARTS, "held", "projects", "everyday", "far", "upgrade", "repository", *SERVER_PARTS)
+PARTS: Final = (
+    *DEFAULT_PARTS,
+    "held",
+    "projects",
+    "search",
+    "everyday",
+    "far",
+    "upgrade",
+    "repository",
+    *SERVER_PARTS,
+)
 # The parts that download a project's dependencies.
 GRAPH_PARTS: Final = frozenset(PARTS[:6])
 # The parts that always use the built-in upstream.
@@ -266,6 +277,7 @@ def _standalone_rows(workspace: Workspace, options: argparse.Namespace) -> list[
     parts = {
         "link": lambda: link_rows(workspace),
         "projects": lambda: many_projects_rows(workspace),
+        "search": lambda: owner_search_rows(workspace.disk / "search"),
         "held": lambda: large_cache_rows(workspace),
         "repository": lambda: repository_rows(workspace, users_proxy(workspace.go, os.environ, options.upstream)),
     }

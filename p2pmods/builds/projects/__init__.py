@@ -9,7 +9,7 @@ for their commits. `reports.py` and `gaps.py` say what is missing, and `p2pmods.
 `change_detector.py` and `new_worktrees.py` notice sooner what Go's module cache needs.
 
 - `git` reads repositories, and `requirements` turns their go.mod and go.sum files into needs.
-- `review` withholds the paths that may be private.
+- `mentions` finds the owners that a project may call private, and `review` withholds the doubtful paths.
 - `retention` tracks the files that must be kept.
 - `go_cache` works on Go's own module caches.
 """

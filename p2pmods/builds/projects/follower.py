@@ -3,6 +3,9 @@
 The files that decide a project's needs are polled, because that works on every system and file system and costs a
 few `stat` calls. If a project cannot be read, for example during a merge conflict, its last good needs stay, and its
 `problem` says why it does not count as ready.
+
+A small working tree is searched for mentioned owners whenever it is read. The search of a large one stays pending, so
+that its new paths are withheld, until its repository is read.
 """
 
 from __future__ import annotations
@@ -13,8 +16,8 @@ import os
 import threading
 import time
 from contextlib import asynccontextmanager, contextmanager
-from dataclasses import dataclass, field
-from functools import cache
+from dataclasses import dataclass, field, replace
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -29,6 +32,8 @@ from p2pmods.base.system.files import modified_at
 from p2pmods.builds.projects.git.location import Location, locate, real_path
 from p2pmods.builds.projects.git.repository import Repository
 from p2pmods.builds.projects.known.privacy_hints import read_hints
+from p2pmods.builds.projects.mentions.owners import Mentions
+from p2pmods.builds.projects.mentions.tree_search import FOR_POLL, FULL, search_trees, tops_of
 from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
 from p2pmods.builds.projects.repository_needs import BATCH_SIZE, Checkout, CommitCache, Round
 from p2pmods.builds.projects.requirements.required_files import installed_go
@@ -45,6 +50,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.repository_needs import CommitNeeds
     from p2pmods.builds.projects.requirements.working_tree import Parsed, WorkingTree
     from p2pmods.go.gocmd.toolchain_selection import LocalGo
+    from p2pmods.protocol.replication.needs import Need
 
 NOT_RESPONDING: Final = "its directory is not responding"
 MAX_UNHURRIED_TREES: Final = 10  # So few changed trees are read despite a timeout, such as one that was just edited.
@@ -96,16 +102,10 @@ class _Followed:
     state: object
     tree: list[_Watch]
     checkout: Checkout | None
-    modules: Sequence[Path]
+    tops: tuple[Path, ...]  # the trees to search
     parsed: list[Parsed]
     results: list[object]
     commits: list[_Watch] | None = None
-
-    def has_other_hints(self, project: KnownProject) -> bool:
-        """Return whether a script has changed the project's privacy hints. This may block indefinitely."""
-        if self.checkout is None:
-            return False
-        return read_hints(self.checkout.root, self.modules, self.checkout.location) != project.hints
 
 
 class _GitTree(NamedTuple):
@@ -133,6 +133,7 @@ class _Pass:
     def __init__(self, environ: Mapping[str, str], find_go: Callable[[], LocalGo | str]) -> None:
         self._find_go = cache(find_go)
         self.git_tree = cache(_GitTree.read)
+        self.search = cache(partial(search_trees, budget=FOR_POLL))
         self.environ = cache(lambda toolchain: BuildMode(toolchain=toolchain).environ(environ))
         self.default_toolchain = cache(lambda: GoSettings(environ).get("GOTOOLCHAIN"))
 
@@ -154,6 +155,7 @@ class Follower:
         self._followed: dict[str, _Followed] = {}
         self._poller = DirectoryVisitor(limits.directory_timeout)
         self._reader = DirectoryVisitor(limits.directory_timeout)
+        self._searcher = DirectoryVisitor(limits.directory_timeout)
         self._go_finder = DirectoryVisitor(limits.read_timeout)
         self._parser = TreeParser(self._reader.excused(projects.share))
         self._commit_cache = CommitCache()
@@ -247,11 +249,7 @@ class Follower:
             elif not self._is_current(project, followed, has_changed):
                 changed.add(directory)
             elif any(map(has_changed, followed.commits or ())):
-                if followed.has_other_hints(project):  # They also apply to the repository's other projects.
-                    followed.state = None
-                    changed.add(directory)
-                else:
-                    followed.commits = None
+                followed.commits = None
             if directory not in changed:
                 unchecked.discard(directory)
 
@@ -314,6 +312,7 @@ class Follower:
         stamp = watch.digest(project.modes)
         update = self._reader.excused(self._projects.update)
         checkout, git_trees = None, []
+        tops: tuple[Path, ...] = ()
         if tree.exists:
             checkout = _checkout(project, tree, shared)
             location = checkout.location
@@ -322,7 +321,8 @@ class Follower:
             detached_at = 0.0 if own is None else shared.git_tree(own).detached_at
             self._projects.missing.discard(directory)
             self._projects.extend_exclusions(real_path(directory), location)
-            hints = read_hints(checkout.root, tree.modules, location)
+            hints = read_hints(checkout.root, location)
+            tops = tops_of([checkout.root, *tree.modules])
             updated = update(
                 directory,
                 tree.needs,
@@ -332,6 +332,7 @@ class Follower:
                 stamp=stamp,
                 detached_at=detached_at,
                 hints=hints,
+                mentions=shared.search(tops),
             )
             if tree.problem or not hints.is_complete:
                 watch.retry_at = min(watch.retry_at, time.monotonic() + self._limits.reread_interval)
@@ -344,7 +345,7 @@ class Follower:
         watches = [watch, *(item.watch for item in git_trees)]
         earlier = self._followed.get(directory)
         results = earlier.results if earlier and tree.exists else []
-        self._followed[directory] = _Followed(state, watches, checkout, tree.modules, tree.parsed, results)
+        self._followed[directory] = _Followed(state, watches, checkout, tops, tree.parsed, results)
 
     async def _read_repositories(self, wait_turn: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint) -> None:
         async with self._reading_repositories:
@@ -368,45 +369,59 @@ class Follower:
     ) -> None:
         started = time.time_ns()
         watch_of = cache(lambda tree: _Watch(reading.watched.get(tree, ()), started))
+        search = cache(partial(search_trees, budget=FULL))
         projects.sort(key=lambda item: item[0].real_path)  # The projects of a batch should share their working tree.
         for start in range(0, len(projects), BATCH_SIZE):
             batch = projects[start : start + BATCH_SIZE]
             needs = await reading.read(batch)
-            stuck = await trio.to_thread.run_sync(self._record_commits, needs)
+            tops = {directory: followed[directory].tops for directory in needs}
+            in_trees = await trio.to_thread.run_sync(self._search_trees, tops, search, abandon_on_cancel=True)
+            await trio.to_thread.run_sync(self._record_commits, [item[0] for item in batch], needs, in_trees)
             for project, checkout in batch:
-                problems, results = needs[project.directory].outcome if project.directory in needs else ([], [])
+                directory = project.directory
+                problems, results = needs[directory].outcome if directory in needs else ([], [])
+                searches = [needs[directory].mentions, in_trees[directory]] if directory in in_trees else []
                 watches = list(map(watch_of, checkout.modules))
                 if problems:
-                    log.debug("failed to read a project", directory=project.directory, reason=str(problems[0]))
+                    log.debug("failed to read a project", directory=directory, reason=str(problems[0]))
+                if problems or not all(item.is_complete for item in searches):
                     watches.append(_Watch((), started, time.monotonic() + self._limits.reread_interval))
-                followed[project.directory].results = results
-                followed[project.directory].commits = None if project.directory in stuck else watches
+                is_stuck = directory in needs and directory not in in_trees
+                followed[directory].results = results
+                followed[directory].commits = None if is_stuck else watches
             await wait_turn()
 
-    def _record_commits(self, needs: Mapping[str, CommitNeeds]) -> set[str]:
-        """Update the privacy hints of these projects, then record what their commits need. Return the stuck ones.
+    def _search_trees(
+        self, tops: Mapping[str, tuple[Path, ...]], search: Callable[[tuple[Path, ...]], Mentions]
+    ) -> dict[str, Mentions]:
+        """Search the working trees of some projects, and leave out the stuck ones. Blocks, but not indefinitely.
 
-        Scripts are too numerous to be polled. They are checked after the commits have been read, because an earlier
-        check would miss a pattern that the user adds just before a fetch, and the keeper would leak the private path.
-        Blocks, but not indefinitely.
+        Files are too numerous to be polled. They are searched after the commits have been read, because an earlier
+        search would miss a pattern that the user adds just before a fetch, and the keeper would leak its path.
         """
-        projects = {project.directory: project for project in self._projects.all()}
-        shared = _Pass(self.environ, self._find_go)
-        checked: list[str] = []
+        found: dict[str, Mentions] = {}
+        self._searcher.visit_all(tops, lambda directory: found.update({directory: search(tops[directory])}))
+        return found.copy()
 
-        def check(directory: str) -> None:
-            project, followed = projects.get(directory), self._followed.get(directory)
-            if project is None or followed is None:
-                return
-            if followed.has_other_hints(project):
-                self._read_tree(project, shared)
-            checked.append(directory)
+    def _record_commits(
+        self, projects: Sequence[KnownProject], needs: Mapping[str, CommitNeeds], in_trees: Mapping[str, Mentions]
+    ) -> None:
+        """Record what the commits of the searched projects need, in one step with what is mentioned. Blocks."""
 
-        stuck = self._reader.visit_all(needs, check)
-        for directory in checked.copy():
-            found = needs[directory]
-            self._projects.update_commits(directory, found.fetched, found.rest, found.committed)
-        return stuck
+        @cache
+        def patterns_for(mentions: Mentions, needed: tuple[Need, ...]) -> frozenset[str]:
+            return mentions.patterns_for(need.path for need in needed)
+
+        for project in projects:
+            if (in_tree := in_trees.get(project.directory)) is None:
+                continue
+            found = needs[project.directory]
+            mentions = Mentions.union([in_tree, found.mentions])
+            lists = project.listed, found.fetched, found.rest
+            scripted = found.committed.scripted.union(*(patterns_for(mentions, needed) for needed in lists))
+            committed = replace(found.committed, scripted=scripted)
+            self._projects.update_commits(project.directory, found.fetched, found.rest, committed)
+            self._projects.update_search(project.directory, project.listed, in_tree)
 
 
 @contextmanager

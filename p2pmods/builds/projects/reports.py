@@ -13,7 +13,7 @@ from p2pmods.base.util.repositories import ACTIVE, describe, repository_rows
 from p2pmods.builds.projects.gaps import Progress, gap_reports
 from p2pmods.builds.projects.known.known_project import UNREAD
 from p2pmods.builds.projects.retention.protections import Cause
-from p2pmods.builds.projects.review.withheld_reasons import Reason
+from p2pmods.builds.projects.review.path_review import Reason
 from p2pmods.config.values.private_lists import narrow
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.protocol.replication.needs import Need
@@ -298,8 +298,8 @@ def _withholding(project: KnownProject, reasons: Mapping[str, str]) -> WithheldR
     reason = min(reasons.values(), key=[*Reason, _UNKNOWN, _UNFOLLOWABLE].index)
     paths = sorted(path for path in reasons if reasons[path] == reason)
     patterns = set[str]()
-    if isinstance(reason, Reason) and reason.is_firm:
-        scripted = [narrow(Patterns(text)) for text in sorted(project.hints.scripted)]
+    if reason in (Reason.SCRIPT, Reason.CLONED):
+        scripted = [narrow(Patterns(text)) for text in sorted(project.scripted)]
         patterns = {next((str(item) for item in scripted if item.matches(path)), path) for path in paths}
     return {
         "directory": project.directory,

@@ -6,7 +6,7 @@ project itself in the commits that the user will merge next, and counts as part 
 modules in the repository, at the branches and tags that `git/refs.py` chooses.
 
 A repository may have hundreds of projects in its worktrees. They are updated together in a *round*, which reads each
-thing once.
+thing once. Each commit is also searched for mentioned owners, and that result is recorded together with its needs.
 """
 
 from __future__ import annotations
@@ -31,6 +31,8 @@ from p2pmods.base.errors import UserError
 from p2pmods.builds.projects.git.commits import CommitReader
 from p2pmods.builds.projects.git.refs import next_to_merge, old_tags, superseded_tags, tags_at, worth_keeping
 from p2pmods.builds.projects.known.registry import Committed
+from p2pmods.builds.projects.mentions.commit_search import CommitSearch
+from p2pmods.builds.projects.mentions.owners import Mentions
 from p2pmods.builds.projects.requirements.committed_needs import MAX_REST, RestCollector, needs_in, pinned_toolchains
 from p2pmods.protocol.replication.needs import MAX_NEEDS
 
@@ -103,6 +105,7 @@ class _Rest:
     needs: tuple[Need, ...]
     paths: frozenset[str]
     old: tuple[Need, ...]  # see `Committed`
+    needed_paths: frozenset[str]
 
 
 @dataclass(frozen=True)
@@ -119,6 +122,7 @@ class CommitCache:
         self.fetched: WeakValueDictionary[object, _Fetched] = WeakValueDictionary()  # by the files' contents
         self.rests: WeakValueDictionary[object, _Rest] = WeakValueDictionary()
         self.tracked: WeakValueDictionary[str, _Tracked] = WeakValueDictionary()
+        self.searches: WeakValueDictionary[str, CommitSearch] = WeakValueDictionary()  # by repository
 
 
 class Outcome(NamedTuple):
@@ -129,11 +133,12 @@ class Outcome(NamedTuple):
 
 
 class CommitNeeds(NamedTuple):
-    """What a project needs because of its repositories, and the `outcome` of reading them."""
+    """What a project needs because of its repositories, what their commits mention, and the `outcome` of reading."""
 
     fetched: tuple[Need, ...]
     rest: tuple[Need, ...]
     committed: Committed
+    mentions: Mentions
     outcome: Outcome
 
 
@@ -187,6 +192,7 @@ class Round:
         self._fetched: dict[object, _Fetched] = {}
         self._pinned: dict[object, tuple[Need, ...]] = {}
         self._rests: dict[object, tuple[_Rest, list[_Tracked]]] = {}
+        self._mentions: dict[tuple[str, str], Mentions] = {}  # by repository and commit
 
     async def read(self, batch: Sequence[tuple[KnownProject, Checkout]]) -> dict[str, CommitNeeds]:
         """Return the needs of some projects by directory. If a commit cannot be read, earlier needs stay."""
@@ -215,11 +221,16 @@ class Round:
         old: list[tuple[Need, ...]] = []
         go_lines: set[GoLine] = set()
         paths: dict[str, frozenset[str]] = {}
+        mentions: list[Mentions] = []
+        unsearched: set[str] = set()
         location = checkout.location
         for tree in checkout.modules:
             try:
                 to_merge, chosen = await self._read_refs(readers[tree], checkout)
-                for commit, found in (await self._read_fetched(readers[tree], to_merge, checkout, outcome)).items():
+                by_commit = await self._search(readers[tree], [*chosen, *to_merge], checkout, outcome)
+                mentions += by_commit.values()
+                to_fetch = await self._read_fetched(readers[tree], to_merge, checkout, outcome)
+                for commit, found in to_fetch.items():
                     if commit == to_merge[0].target:
                         incoming.append(found.needs)
                     fetched.append(found.needs)
@@ -227,6 +238,10 @@ class Round:
                 rest = await self._read_rest(readers[tree], chosen, project, checkout, outcome)
                 rests.append(rest.needs)
                 old.append(rest.old)
+                if incomplete := {commit for commit in by_commit if not by_commit[commit].is_complete}:
+                    searched = [ref for ref in chosen if ref.target not in incomplete]
+                    covered = await self._read_rest(readers[tree], searched, project, checkout, outcome)
+                    unsearched |= _only_in(incomplete, to_fetch, rest, covered)
                 if checkout.pins:  # A toolchain is large, so only the newest release gets its own.
                     superseded = superseded_tags(chosen)
                     current = [ref for ref in chosen if ref not in superseded]
@@ -244,12 +259,30 @@ class Round:
             go_lines |= project.committed.go_lines
             location = location.after(project.committed.location)
             paths = {**project.committed.modules, **paths}
-        return CommitNeeds(
-            _union(fetched)[:MAX_NEEDS],
-            _union(rests)[:MAX_REST],
-            Committed(location, paths, frozenset(go_lines), _union(incoming)[:MAX_NEEDS], _union(old)),
-            outcome,
+            unsearched |= project.committed.unsearched
+        committed = Committed(
+            location,
+            paths,
+            frozenset(go_lines),
+            _union(incoming)[:MAX_NEEDS],
+            _union(old),
+            scripted=project.committed.scripted if outcome.problems else frozenset(),
+            unsearched=frozenset(unsearched),
         )
+        return CommitNeeds(
+            _union(fetched)[:MAX_NEEDS], _union(rests)[:MAX_REST], committed, Mentions.union(mentions), outcome
+        )
+
+    async def _search(
+        self, reader: CommitReader, refs: Sequence[Ref], checkout: Checkout, outcome: Outcome
+    ) -> dict[str, Mentions]:
+        name = checkout.name_of(reader.repository)
+        search = self._cache.searches.setdefault(name, CommitSearch())
+        outcome.results.append(search)
+        if new := [ref.target for ref in refs if (name, ref.target) not in self._mentions]:
+            found = await search.search(reader, new)
+            self._mentions |= {(name, commit): found[commit] for commit in found}
+        return {ref.target: self._mentions[name, ref.target] for ref in refs}
 
     def _worktrees(self, name: str) -> Iterable[tuple[Checkout, Repository]]:
         return ((item, tree) for item in self._checkouts for tree in item.modules if item.name_of(tree) == name)
@@ -385,10 +418,18 @@ class Round:
             collector.add_stray_zips()
             needs = await trio.to_thread.run_sync(self._projects.share, collector.needs())
             old = tuple(need for need in needs if need not in recent_needs)
-            rest = _Rest(needs, frozenset(collector.paths), old)
+            rest = _Rest(needs, frozenset(collector.paths), old, frozenset(need.path for need in needs))
             # The order changes whenever the user builds another module, and decides what is cut off.
             self._cache.rests[unordered if len(needs) < MAX_REST else ordered] = rest
         return rest
+
+
+def _only_in(commits: set[str], fetched: Mapping[str, _Fetched], rest: _Rest, others: _Rest) -> set[str]:
+    """Return the paths that only `commits` need. `others` is the `rest` of all other commits."""
+    inside, outside = set(rest.needed_paths), set(others.needed_paths)
+    for commit, found in fetched.items():
+        (inside if commit in commits else outside).update(need.path for need in found.needs)
+    return inside - outside
 
 
 def _released_by(tag: Ref, modules: Sequence[TrackedModule]) -> Sequence[TrackedModule]:

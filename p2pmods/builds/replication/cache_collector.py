@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
     from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.builds.projects.retention.inventory import Inventory
-    from p2pmods.builds.projects.review.path_review import PathReview
+    from p2pmods.builds.projects.review.reviewer import PathReviewer
     from p2pmods.builds.replication.cache_needs import CacheNeeds
     from p2pmods.config.privacy.privacy import Privacy, PrivacyDecision
     from p2pmods.go.gomod.module import ModuleVersion
@@ -58,7 +58,7 @@ class CacheCollector:
         inventory: Inventory,
         ingester: Ingester,
         privacy: Privacy,
-        review: PathReview,
+        review: PathReviewer,
         environ: Mapping[str, str],
         limits: ProjectLimits,
     ) -> None:

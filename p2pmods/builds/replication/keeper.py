@@ -33,6 +33,7 @@ from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import FailureVerdict, StoreError
 from p2pmods.builds.projects.gaps import Progress
 from p2pmods.builds.projects.known.known_project import UNREAD, distinct
+from p2pmods.builds.projects.known.privacy_hints import Search
 from p2pmods.builds.projects.retention.large_graphs import is_large
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.go.gomod.paths import is_toolchain
@@ -50,7 +51,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.known.registry import KnownProject, Projects
     from p2pmods.builds.projects.limits import ProjectLimits
     from p2pmods.builds.projects.retention.inventory import Inventory, KeptFile
-    from p2pmods.builds.projects.review.path_review import PathReview
+    from p2pmods.builds.projects.review.reviewer import PathReviewer
     from p2pmods.builds.replication.copier import Copier
     from p2pmods.builds.replication.extras import Extras
     from p2pmods.builds.replication.gate import CopyGate
@@ -116,7 +117,7 @@ class Keeper:
         pacer: Pacer,
         budget: Callable[[Demand], float],
         privacy: Privacy,
-        review: PathReview,
+        review: PathReviewer,
         teammates: Teammates,
         is_online: Callable[[], bool],
         limits: ProjectLimits,
@@ -369,11 +370,13 @@ class Keeper:
         return self._without_withheld(plan)
 
     def _awaits_reading(self, project: KnownProject) -> bool:
-        """Return whether some paths of a new project may be withheld only until its scripts have been read.
+        """Return whether some paths of a project may be withheld only until its files have been searched.
 
         Its files wait for that, because a withheld file that is linked may stay unchecked for good.
         """
-        return project.problem == UNREAD and any(self._privacy.is_withheld(need.path) for need in project.listed)
+        is_readable = not project.problem and project.directory not in self._projects.missing
+        is_due = project.problem == UNREAD or (is_readable and project.hints.search is Search.PENDING)
+        return is_due and any(self._privacy.is_withheld(need.path) for need in project.listed)
 
     def _with_repository_orders(self) -> Iterator[KnownProject]:
         """Yield the projects. One without its own GOPROXY list, such as a new worktree, gets its repository's."""

@@ -80,7 +80,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.known.registry import Projects
     from p2pmods.builds.projects.limits import SessionLimits
     from p2pmods.builds.projects.retention.used_files import UsedFiles
-    from p2pmods.builds.projects.review.path_review import PathReview
+    from p2pmods.builds.projects.review.reviewer import PathReviewer
     from p2pmods.builds.sessions.session import SessionRegistry
     from p2pmods.config import Config
     from p2pmods.config.privacy.privacy import Privacy
@@ -135,7 +135,7 @@ class GoSessions:
         registry: SessionRegistry,
         privacy: Privacy,
         projects: Projects,
-        review: PathReview,
+        review: PathReviewer,
         used_files: UsedFiles,
         config: Config,
         environ: Mapping[str, str],
@@ -371,11 +371,8 @@ class GoSessions:
         project = None
         if files is not None and command.loads_project:
             project = await read(partial(self._load_project, session, command, program, files))
-        # Only a project without confirmed settings makes the prefetch wait for the review.
-        known = None if project is None else await read(partial(self._projects.find, str(project.files.directory)))
-        is_confirmed = known is not None and known.is_confirmed
-        is_reviewed = session.has_downloaded and not is_confirmed
-        if project is not None and not is_confirmed and not await self._review_paths(session, project):
+        is_reviewed = session.has_downloaded
+        if project is not None and not await self._review_paths(session, project):
             project = None
         if project is not None:
             if project.files.directory != command.directory:

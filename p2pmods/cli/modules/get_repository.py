@@ -2,6 +2,9 @@
 
 The refs and the limits are those of replication. Each module is prefetched by itself, so that a broken exercise or an
 abandoned branch is only reported, and does not fail the command.
+
+The user's shell may lack a pattern that another branch sets. So a module there is skipped if it needs a path that the
+working tree does not, and that the branch or the working tree may call private.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ import os
 import time
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cache, cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -22,20 +26,26 @@ from p2pmods.builds.projects.git.refs import MAX_BRANCH_AGE, MAX_BRANCHES, MAX_T
 from p2pmods.builds.projects.git.repository import Repository
 from p2pmods.builds.projects.git.source_trees import CommitCopy, find_modules
 from p2pmods.builds.projects.limits import ProjectLimits
+from p2pmods.builds.projects.mentions.commit_search import CommitSearch
+from p2pmods.builds.projects.mentions.owners import Mentions
+from p2pmods.builds.projects.mentions.tree_search import FULL, search_trees, tops_of
 from p2pmods.builds.projects.repository_needs import MAX_MODULES
 from p2pmods.builds.projects.requirements.committed_needs import MAX_REST
 from p2pmods.builds.projects.requirements.required_files import no_project_error
 from p2pmods.cli.modules.get_plan import plan_module, workspace_of
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.output import echo, echo_err, first_few, plural, size
+from p2pmods.config.settings.load import load_private
+from p2pmods.config.values.team_patterns import is_on_public_host
 from p2pmods.go.gocmd.project import find_go_files, read_bounded
 from p2pmods.go.gomod.modfile import MAX_GO_MOD
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from p2pmods.builds.projects.git.refs import Ref
     from p2pmods.builds.projects.git.source_trees import FoundModules
+    from p2pmods.cli.modules.get_plan import GetPlan
     from p2pmods.cli.modules.get_with_go import Prefetcher
     from p2pmods.go.gomod.h1 import GoSum
 
@@ -92,6 +102,9 @@ class RepositoryGet:
         self._coverage = coverage
         self._problems: dict[int, str] = {}  # for each distinct state of a module; "" if it is covered
         self._sums = coverage.current_sums  # the list for the go.sum files that are being covered
+        self._commit_search = CommitSearch()
+        self._search_commit: Callable[[], Mentions] | None = None  # for the commit that is being covered
+        self._working_paths: set[str] = set()  # those that the working tree needs
         self._files_before, self._bytes_before = prefetcher.downloaded()
 
     def run(self, *, has_branches: bool) -> dict[str, str]:
@@ -132,6 +145,7 @@ class RepositoryGet:
             copy = CommitCopy(reader, scratch.resolve())
             for ref in chosen:
                 self._sums = self._coverage.incoming_sums if ref.target in incoming else []
+                self._search_commit = cache(partial(self._search, reader, ref.target))
                 problems = self._cover_commit(copy, ref, copy.top / below)
                 new = {name: text for name, text in problems.items() if text and text != in_working_tree.get(name)}
                 self._coverage.omitted |= {f"{name} on {ref.short_name}": text for name, text in new.items()}
@@ -171,9 +185,34 @@ class RepositoryGet:
         if state not in self._problems:
             self._check_limits()
             plan = plan_module(file, work)
+            self._check_paths(plan)
             self._sums.extend(plan.sums.values())
             self._problems[state] = self._prefetcher.cover(plan, work)
         return self._problems[state]
+
+    def _check_paths(self, plan: GetPlan) -> None:
+        """Remember the paths of the working tree, and raise UserError if a commit adds one that may be private."""
+        paths = {key.module.path for key in plan.files}
+        if self._search_commit is None:
+            self._working_paths |= paths
+            return
+        private = load_private({}, os.environ)
+        for path in sorted(paths - self._working_paths):
+            if is_on_public_host(path) or any(lists.hides(path) for lists in private):
+                continue
+            mentions = self._search_commit()
+            if mentions.patterns_for([path]):
+                raise UserError(f"{path} may be private: a file mentions its owner and GOPRIVATE")
+            if not mentions.is_complete:
+                raise UserError(f"{path} may be private: some files could not be searched for GOPRIVATE")
+
+    def _search(self, reader: CommitReader, commit: str) -> Mentions:
+        in_commit = trio.run(self._commit_search.search, reader, [commit])[commit]
+        return Mentions.union([self._in_working_tree, in_commit])
+
+    @cached_property
+    def _in_working_tree(self) -> Mentions:
+        return search_trees(tops_of([self._directory]), FULL)
 
     def _check_limits(self) -> None:
         if len(self._problems) >= MAX_MODULES:

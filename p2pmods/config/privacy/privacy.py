@@ -520,7 +520,12 @@ class Privacy:
         if _decision_for(path).command_lists is not None and not self._hides(
             map(PrivateLists.narrowed, self._remembered), path
         ):
+            was_withheld = self.is_firmly_withheld(path)
             self._firmly_withheld.release([path])
+            decision = _decision_for(path)
+            is_from_public_proxy = self.has_default_upstream() and not decision.proxies
+            if was_withheld and is_from_public_proxy and not self._skips_sumdb(decision):
+                self.unchecked.release([path])
         if _decision_for(path).command_lists is not None and self.may_tell_peers(path):
             self._record_public(path)
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from p2pmods.base.errors import UserError
-from p2pmods.go.gocmd.build_scripts import MAX_FILE_SIZE, SCRIPT_NAMES, find_scripts
+from p2pmods.go.gocmd.build_scripts import MAX_FILE_SIZE, find_scripts
 from p2pmods.go.gocmd.project import read_bounded
 
 _RELEASE: Final = r"1\.[0-9]{1,3}(?:\.|rc)[0-9]{1,3}"
@@ -20,7 +20,7 @@ _SETTING: Final = re.compile(rf"go({_RELEASE})(\+auto)?")
 _LINE: Final = re.compile(rf"^([^#\0\n]{{0,100}}?)(?<![0-9.])({_RELEASE})(?![0-9.])", re.MULTILINE)
 _NAMES: Final = (  # the most likely ones first
     re.compile(r"(?i)\.?(go(lang)?[-_.]?(version|toolchain)|tool-versions|versions)(\.[a-z]+)?"),
-    SCRIPT_NAMES,
+    re.compile(r"(?i)(GNU)?makefile(\.\w+)?|justfile|taskfile\.ya?ml|\.?mise\.toml|go\.env|\.envrc|.+\.mk"),
     re.compile(r"go\.work"),
     re.compile(r"go\.mod"),
 )

@@ -22,11 +22,11 @@ if TYPE_CHECKING:
 
 MAX_ASSIGNMENTS_LENGTH: Final = 900  # The dashboard would cut a longer command short, which could drop patterns.
 _CAUSES: Final = {
-    "script": "the project's scripts call it private",
+    "script": "a file in the project mentions its owner and GOPRIVATE, so it may be private",
     "cloned": "`go` has cloned it, so it may be private",
     "owner": "it has the same owner as a project or a cloned module, so it may be private",
     "vendored": "a vendored build does not show which modules are private",
-    "unread": "the project's scripts and Git remotes have not been read, so it may be private",
+    "unread": "some of the project's files have not been searched for GOPRIVATE, so it may be private",
     "no_proxy_known": "it is private, and no command has shown which proxy has it",
     "goproxy": "only your own commands can follow the project's GOPROXY",
 }
@@ -57,7 +57,11 @@ def _text(name: str, item: WithheldReport) -> str:
 
 def _hint(item: WithheldReport, values: GoValues) -> str:
     if item["patterns"]:
-        return f"if these paths are private and come from Git, {_pattern_advice(item, values)}"
+        advice = f"if these paths are private and come from Git, {_pattern_advice(item, values)}"
+        if item["reason"] != "script":
+            return advice
+        release = suggest(command_line("get", f"{item['example']}@latest"))
+        return f"{advice}; for a public one, run `{release}`"
     add = _project_command("projects add", item)
     match item["reason"]:
         case "unknown":

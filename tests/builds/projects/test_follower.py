@@ -227,7 +227,7 @@ async def start_two_projects(desk, monkeypatch):
 
 
 def scripted(desk):
-    return {pattern for project in desk.projects.all() for pattern in project.hints.scripted}
+    return {pattern for project in desk.projects.all() for pattern in project.scripted}
 
 
 async def test_pulled_pattern_of_one_project_is_read_with_the_pulled_needs_of_another(desk, monkeypatch):
@@ -253,7 +253,7 @@ async def test_pattern_of_one_project_is_known_before_another_records_the_commit
 
     def record(directory, fetched, rest, committed):
         if any("v1.3.0" in need.name for need in rest):
-            known.append(scripted(desk))
+            known.append(committed.scripted)
         update_commits(directory, fetched, rest, committed)
 
     monkeypatch.setattr(desk.projects, "update_commits", record)
@@ -268,17 +268,17 @@ async def test_pattern_of_one_project_is_known_before_another_records_the_commit
 
 async def test_commit_is_recorded_after_a_stuck_script_recovers(desk, monkeypatch):
     await start_two_projects(desk, monkeypatch)
-    release, read_refs, read_hints = threading.Event(), CommitReader.refs, follower.read_hints
+    release, search = threading.Event(), follower.search_trees
 
-    async def read_refs_and_block(reader):
-        monkeypatch.setattr(follower, "read_hints", lambda *arguments: release.wait() and read_hints(*arguments))
-        return await read_refs(reader)
+    def search_late(tops, budget):
+        assert budget != follower.FULL or release.wait()
+        return search(tops, budget)
 
     async def has_recovered():
         await trio.sleep(0.1)  # A poll that finds the directory stuck would read everything again.
         return await desk.versions() == [2]
 
-    monkeypatch.setattr(CommitReader, "refs", read_refs_and_block)
+    monkeypatch.setattr(follower, "search_trees", search_late)
     desk.push_and_fetch(module(2, prefix="b/"))
     try:
         assert await desk.versions() == [1]

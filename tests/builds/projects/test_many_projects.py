@@ -137,7 +137,7 @@ async def test_worktrees_share_their_reads_but_each_follows_its_own_branch(desk,
     await desk.follower.check()
     assert len(parses) == 5
     assert [command[1] for command in commands].count("for-each-ref") == 1
-    assert len(commands) < 10
+    assert len(commands) < 18
     assert len({id(project.rest) for project in desk.projects.all()}) == 1
     upgraded = [project.directory for project in desk.projects.all() if needs(9).listed[0] in project.fetched]
     assert upgraded == [str(desk.home / "topic" / "m0")]

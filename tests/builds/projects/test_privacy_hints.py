@@ -7,7 +7,8 @@ import subprocess
 import pytest
 
 from p2pmods.builds.projects.git.location import locate
-from p2pmods.builds.projects.known.privacy_hints import owner_of, read_hints
+from p2pmods.builds.projects.known.privacy_hints import read_hints
+from p2pmods.builds.projects.mentions.owners import owner_of
 
 
 @pytest.mark.parametrize(
@@ -31,7 +32,7 @@ def test_any_remote_names_an_owner_but_a_submodule_does_not(tmp_path, url, own, 
         ["config", "submodule.lib.url", f"https://{other}"],
     ):
         subprocess.run(["git", *arguments], cwd=tmp_path, check=True)
-    hints = read_hints(tmp_path, [], locate(tmp_path))
+    hints = read_hints(tmp_path, locate(tmp_path))
     assert hints.is_complete
     assert owner_of(own) in hints.owners
     assert owner_of(other) not in hints.owners

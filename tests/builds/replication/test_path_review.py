@@ -8,9 +8,11 @@ import shutil
 import pytest
 import trio
 
+from p2pmods.builds.projects import follower
 from p2pmods.builds.projects.follower import Follower
 from p2pmods.builds.projects.git.commits import CommitReader
 from p2pmods.builds.projects.limits import SessionLimits
+from p2pmods.builds.projects.mentions.tree_search import Budget
 from p2pmods.builds.sessions.go_sessions import GoSessions
 from p2pmods.cli.client.stopped_node import StoppedNode
 from p2pmods.cli.report.projects import project_lines
@@ -94,9 +96,8 @@ async def heard(world, node, *expected):
         pytest.param({}, CLONE, {GADGET}, id="clone"),
         pytest.param({}, HOSTED_CLONE | HOSTED_INFO, {GADGET}, id="vanity"),
         pytest.param({}, HOSTED_CLONE, {SECRET, SIBLING, GADGET}, id="unrelated clone"),
-        pytest.param(
-            {"build.sh": "HOST=corp.example\nexport GOPRIVATE=$HOST/lib"}, {}, {SIBLING, GADGET}, id="script"
-        ),
+        pytest.param({"build.sh": "HOST=corp.example\nexport GOPRIVATE=$HOST/lib"}, {}, {GADGET}, id="script"),
+        pytest.param({"README": "Set GOPRIVATE for github.com."}, {}, {SECRET, SIBLING, GADGET}, id="no owner"),
         pytest.param({"vendor/modules.txt": ""}, {}, set(), id="vendored"),
         pytest.param({".git/objects/.keep": ""}, {}, set(), id="unreadable remotes"),
     ],
@@ -124,10 +125,10 @@ async def test_only_a_reason_about_the_path_holds_in_another_project(world, clus
 @pytest.mark.parametrize(
     ("required", "patterns", "in_cache", "public"),
     [
-        pytest.param([], "", {}, {SIBLING, GADGET}, id="nothing unexplained"),
-        pytest.param([SECRET], "", {}, {GADGET}, id="unexplained"),
+        pytest.param([], "", {}, {SIBLING, GADGET}, id="nothing cached"),
+        pytest.param([SECRET], "", {}, {GADGET}, id="cached without the node"),
         pytest.param([SECRET], "unrelated.example", {}, {GADGET}, id="unrelated pattern"),
-        pytest.param([SECRET], "", CLONE, {GADGET}, id="unexplained clone"),
+        pytest.param([SECRET], "", CLONE, {GADGET}, id="clone without a pattern"),
         pytest.param([SECRET], SECRET.path, CLONE, {SIBLING, GADGET}, id="explained"),
     ],
 )
@@ -136,6 +137,8 @@ async def test_download_confirms_only_settings_that_explain_the_cache(
 ):
     node, _ = await start_warm(world, cluster, in_cache)
     shop = write_files(project(world, [*required, world.publish()]), REMOTE)
+    with (shop / "go.sum").open("a") as sums:  # `go` could request this module, but nothing imports it.
+        sums.write(go_sum(world, SIBLING))
     await go(node, shop, "list -buildvcs=false -deps .", GOPRIVATE=patterns)
     await wait_until(lambda: reviewed)
     await add_project(world, node, *required, SIBLING, GADGET, WELL_KNOWN, name=shop.name, action="use")
@@ -151,6 +154,103 @@ async def test_download_with_the_projects_pattern_releases_the_owners_cached_mod
     await go(node, shop, "list -buildvcs=false -deps .", GOPRIVATE=SECRET.path)
     await wait_until(lambda: world.request_count(f"lookup/{SIBLING}"))
     assert world.request_count(SECRET.path) == 0
+
+
+@pytest.mark.go
+async def test_download_confirms_only_its_own_go_sum_even_after_a_restart(world, cluster, reviewed):
+    for module in SECRET, SIBLING, WELL_KNOWN:
+        world.publish(module)
+    node = await cluster.start("ann", replicate="off")  # So nothing is verified before the restart.
+    shop = write_files(project(world, [world.publish()]), REMOTE)
+    with (shop / "go.sum").open("a") as sums:
+        sums.write(go_sum(world, SIBLING))
+    await go(node, shop, "list -buildvcs=false -deps .")
+    await wait_until(lambda: reviewed)
+    await cluster.stop(node)
+    assert world.request_count(SIBLING.path) == 0
+    write_files(shop, project_files(world, SECRET, SIBLING, WELL_KNOWN))
+    node = await cluster.start("ann", replicate="own")
+    assert await heard(world, node, SIBLING) == {SIBLING}
+
+
+@pytest.mark.go
+async def test_download_confirms_no_vendored_path(world, cluster, reviewed):
+    node, _ = await start_warm(world, cluster, {})
+    shop = write_files(project(world, [world.publish(), SIBLING, WELL_KNOWN]), {"vendor/modules.txt": ""})
+    await go(node, shop, f"list -mod=mod {WIDGET.path}")
+    await wait_until(lambda: reviewed)
+    assert world.request_count(f"{WIDGET.path}/@v/{WIDGET.version}.zip")
+    assert await heard(world, node) == set()
+
+
+@pytest.mark.parametrize(
+    ("is_default", "patterns", "script", "public"),
+    [
+        (True, SECRET.path, "", {SIBLING, OWNED}),
+        (True, SECRET.path, f"GOPRIVATE={SECRET.path}", {SIBLING, OWNED}),
+        (True, SECRET.path, f"GONOSUMDB={OWNED.path}", {SIBLING}),
+        (False, SECRET.path, "", set()),
+        (True, "", "", set()),
+    ],
+)
+async def test_cached_module_is_public_if_private_ones_are_cloned(
+    world, cluster, monkeypatch, is_default, patterns, script, public
+):
+    monkeypatch.setattr(UpstreamChooser, "is_default", lambda _self, _step: is_default)
+    modules = list(map(world.publish, (SECRET, SIBLING, OWNED)))
+    cache = write_files(world.directory / "cache", CLONE)
+    for module in modules:
+        fill_module_cache(world, cache, module)
+    node = await cluster.start("ann", replicate="own", module_cache=str(cache), private=patterns)
+    write_files(world.directory / "shop", {"Makefile": script})
+    upgrades = {module: world.publish(ModuleVersion(module.path, "v1.1.0")) for module in modules}
+    await add_project(world, node, *upgrades.values(), world.publish(WELL_KNOWN), action="use")
+    assert await heard(world, node, *(upgrades[module] for module in public)) == public
+
+
+@pytest.mark.go
+@pytest.mark.parametrize("is_default", [True, False])
+async def test_download_of_a_mentioned_module_is_looked_up_only_if_the_public_proxy_has_it(
+    world, cluster, monkeypatch, is_default
+):
+    monkeypatch.setattr(UpstreamChooser, "is_default", lambda _self, _step: is_default)
+    node = await cluster.start("ann", replicate="own")
+    shop = project(world, [world.publish(SIBLING), world.publish(WELL_KNOWN)])
+    write_files(shop, {"Makefile": f"export GOPRIVATE={SECRET.path}"})
+    await go(node, shop, "mod download")
+    await node.wait_proven()
+    await wait_until(lambda: bool(world.request_count(f"lookup/{SIBLING}")) == is_default)
+
+
+@pytest.mark.posix("the test runs Git in a shell")
+@pytest.mark.parametrize("branch", ["main", "topic"])
+async def test_pattern_in_a_fetched_commit_applies_before_the_merge(world, cluster, branch):
+    node, _ = await start_warm(world, cluster, {})
+    commit = "git add . && git -c user.name=Ann -c user.email=ann@corp.example commit -qm change"
+    origin = write_files(world.directory / "origin", project_files(world, world.publish()))
+    await trio.run_process(["sh", "-ec", f"git init -qb main && {commit} && git clone -q . ../shop"], cwd=origin)
+    await add_project(world, node, WIDGET)
+    write_files(origin, project_files(world, SIBLING, GADGET, WELL_KNOWN))
+    write_files(origin, {"deploy/Containerfile": "ENV GOPRIVATE corp.example"})
+    push = f"git checkout -qB {branch} && {commit} && git checkout -q main && git -C ../shop fetch -q"
+    await trio.run_process(["sh", "-ec", push], cwd=origin)
+    assert await heard(world, node, GADGET) == {GADGET}
+    [report] = (await node.control("GET", "projects"))["projects"]
+    assert (report["withholding"]["reason"], report["withholding"]["patterns"]) == ("script", ["corp.example"])
+
+
+@pytest.mark.parametrize(
+    ("entries", "action", "public"),
+    [(1000, "use", {GADGET}), (4, "use", set()), (4, "add", {GADGET})],
+    ids=["large", "too large", "too large but added"],
+)
+async def test_large_tree_is_searched_before_its_paths_are_sent(world, cluster, monkeypatch, entries, action, public):
+    monkeypatch.setattr(follower, "FOR_POLL", Budget(0, 0))
+    monkeypatch.setattr(follower, "FULL", Budget(entries, 1 << 20))
+    node, _ = await start_warm(world, cluster, {})
+    write_files(world.directory / "shop", {"Jenkinsfile": "GOPRIVATE=corp.example", "a/b/c/d/e": "text"})
+    await add_project(world, node, SIBLING, GADGET, WELL_KNOWN, action=action)
+    assert await heard(world, node, *public) == public
 
 
 async def test_get_confirms_despite_a_clone_but_withholds_its_owner(world, cluster):

@@ -102,6 +102,29 @@ async def course(sandbox, go_command, monkeypatch):
     return course
 
 
+@pytest.mark.parametrize(("owner", "is_skipped"), [("example.com", True), ("corp.example", False)])
+async def test_branch_that_may_call_a_new_module_private_is_skipped(course, owner, is_skipped):
+    await course.module(".", "log")
+    await course.sh(f"{COMMIT} && git checkout -qb topic && echo 'ENV GOPRIVATE {owner}' > Containerfile")
+    await course.module(".", "log", "db")
+    await course.sh(f"{COMMIT} && git checkout -q main")
+    _, omitted = await course.get()
+    assert any("example.com/db" in path for path in course.sandbox.upstream.requests[course.earlier :]) != is_skipped
+    assert ["example.com/db may be private" in reason for reason in omitted.values()] == [True] * is_skipped
+
+
+async def test_naming_a_module_of_a_mentioned_owner_shows_that_it_is_public(course):
+    async def is_looked_up(target):
+        course.earlier = len(course.sandbox.upstream.requests)
+        done = await course.sandbox.p2pmods("get", target, cwd=course.top)
+        assert done.status == 0, done.err
+        return any("/lookup/example.com/log" in path for path in course.sandbox.upstream.requests[course.earlier :])
+
+    await course.module(".", "log", then="go mod tidy && echo GOPRIVATE=example.com/secret > Makefile")
+    assert not await is_looked_up(".")
+    assert await is_looked_up("example.com/log@latest")
+
+
 @pytest.mark.first_variant
 @pytest.mark.parametrize("first", [".", "ex1"])
 async def test_exercises_and_solutions_work_offline(course, first):

@@ -14,6 +14,8 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+import trio
+
 from p2pmods.base.concurrency.subprocesses import LimitExceeded, run_bounded
 from p2pmods.base.errors import UserError, describe_error, printable
 from p2pmods.builds.projects.git.refs import Ref
@@ -96,9 +98,27 @@ class CommitReader:
         """Return the blobs of the regular files in `commit` outside `testdata` that match `patterns`, by path."""
         empty_tree = _EMPTY_TREES.get(len(commit), "")
         output = await self._git("diff-tree", "-r", "-z", empty_tree, commit, "--", *patterns, _NO_TESTDATA)
-        fields = os.fsdecode(output).split("\0")
-        changes = zip(map(str.split, fields[::2]), fields[1::2], strict=False)
-        return {path: blob for (_, mode, _, blob, _), path in changes if mode.startswith("100")}
+        return {path: blob for path, blob in _parse_changes(output).items() if blob}
+
+    async def changed_files(self, base: str | None, commit: str) -> dict[str, str]:
+        """Return the blob of each path that differs from `base`, or "" if `commit` has no regular file there.
+
+        Without a `base`, return all paths.
+        """
+        output = await self._git("diff-tree", "-r", "-z", base or _EMPTY_TREES.get(len(commit), ""), commit, "--")
+        return await trio.to_thread.run_sync(_parse_changes, output)
+
+    async def blob_sizes(self, blobs: Iterable[str]) -> dict[str, int]:
+        """Return the sizes of those `blobs` that the repository has."""
+        request = "".join(f"{blob}\n" for blob in await self.present_blobs(blobs)).encode()
+        output = await self._git("cat-file", "--batch-check", "--buffer", stdin=request) if request else b""
+        rows = map(str.split, os.fsdecode(output).splitlines())
+        return {row[0]: int(row[-1]) for row in rows if row[-1].isdecimal()}
+
+    async def text_contains(self, blob: str, words: Iterable[str]) -> bool:
+        """Return whether a blob is no binary file and contains one of `words`, without reading it here."""
+        patterns = (f"-e{word}" for word in words)
+        return bool(await self._git("grep", "-l", "-I", "-F", *patterns, blob, "--", statuses=(0, 1)))
 
     async def tracked_modules(self, commit: str) -> list[TrackedModule]:
         """Return the modules and workspaces in `commit` outside `testdata`, including those for `-modfile`."""
@@ -150,7 +170,7 @@ class CommitReader:
     async def read_objects(self, names: Sequence[str]) -> dict[str, GitObject]:
         """Return those of the objects `names` that the repository has."""
         request = b"".join(os.fsencode(f"{name}\n") for name in names)
-        output = io.BytesIO(await self._git("cat-file", "--batch", stdin=request))
+        output = io.BytesIO(await self._git("cat-file", "--batch", "--buffer", stdin=request))
         found: dict[str, GitObject] = {}
         for name in names:
             object_id, kind, size = [b"", b"", *output.readline().split()][-3:]
@@ -159,7 +179,7 @@ class CommitReader:
                 found[name] = GitObject(os.fsdecode(object_id), os.fsdecode(kind), content)
         return found
 
-    async def _git(self, *arguments: str, stdin: bytes = b"") -> bytes:
+    async def _git(self, *arguments: str, stdin: bytes = b"", statuses: Sequence[int] = (0,)) -> bytes:
         environ = {name: value for name, value in self.environ.items() if not name.upper().startswith("GIT_")}
         if self.repository.top == self.repository.git_dir:  # `safe.bareRepository` may forbid its discovery.
             environ["GIT_DIR"] = "."
@@ -175,10 +195,16 @@ class CommitReader:
             )
         except (OSError, LimitExceeded) as error:
             raise UserError(f"cannot run `git {arguments[0]}`: {describe_error(error)}") from error
-        if done.status != 0:
+        if done.status not in statuses:
             reason = printable(done.stderr.decode(errors="replace").strip().partition("\n")[0])
             raise UserError(f"`git {arguments[0]}` failed: {reason}")
         return done.stdout
+
+
+def _parse_changes(output: bytes) -> dict[str, str]:
+    fields = os.fsdecode(output).split("\0")
+    changes = zip(map(str.split, fields[::2]), fields[1::2], strict=False)
+    return {path: blob if mode.startswith("100") else "" for (_, mode, _, blob, _), path in changes}
 
 
 def _below(directory: str, blobs: Mapping[str, str]) -> tuple[str, ...]:

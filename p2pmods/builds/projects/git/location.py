@@ -94,7 +94,7 @@ def locate(directory: str | Path, builds: Iterable[GoFiles | None] = ()) -> Loca
 
 def _locate(directory: Path, mod_name: str) -> Location:
     parents = [directory, *directory.parents]
-    trees = [Repository.at(parent) for parent in parents if _is_working_tree(parent)]
+    trees = [Repository.at(parent) for parent in parents if is_working_tree(parent)]
     if trees:
         parents = parents[: parents.index(trees[-1].top) + 1]
     names = [_name(tree) for tree in trees if os.path.lexists(tree.common_dir / "objects")]
@@ -115,7 +115,7 @@ def _locate(directory: Path, mod_name: str) -> Location:
     )
 
 
-def _is_working_tree(directory: Path) -> bool:
+def is_working_tree(directory: Path) -> bool:
     """A repository of dotfiles in the home directory does not count, because unrelated projects are below it."""
     if not os.path.lexists(directory / ".git"):
         return False

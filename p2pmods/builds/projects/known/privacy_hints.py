@@ -4,20 +4,22 @@ from __future__ import annotations
 
 import os
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from enum import IntEnum, auto
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError
+from p2pmods.builds.projects.mentions.owners import owner_of
 from p2pmods.config.values.team_patterns import OPEN_HOSTS
-from p2pmods.go.gocmd.build_scripts import read_script, scripted_patterns
+from p2pmods.go.gocmd.build_scripts import read_script
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from p2pmods.builds.projects.git.location import Location
+    from p2pmods.builds.projects.mentions.owners import Mentions
 
-_COUNTRY_SUFFIX: Final = re.compile(r"(ac|co|com|edu|gov|ne|net|or|org)\.[a-z]{2}")
 _REMOTE_SECTION: Final = re.compile(r"(?im)^[ \t]*+\[remote\b.*+(?:\n(?![ \t]*+\[).*+)*")
 _URL_SETTING: Final = re.compile(r'(?i)\b(?:push)?url[ \t]*+=[ \t"]*+([^\s"]{1,2000})')
 _URL: Final = re.compile(r"[\w+]++://(?:[^/]*@)?([\w.-]++)(?::\d*+)?/++([\w.~-]*+)")
@@ -25,53 +27,48 @@ _SCP_ADDRESS: Final = re.compile(r"(?:[^/]*@)?([\w.-]{2,}+):/?([\w.~-]++)")  # O
 _HOST_ALIAS: Final = re.compile(r"[^.]+|.*\.com[-_.].*|(github|gitlab|bitbucket)\.[^.]+")  # such as github.com-work
 
 
+class Search(IntEnum):
+    """How far the search for mentioned owners has come, the best first."""
+
+    COMPLETE = auto()
+    INCOMPLETE = auto()  # It has run, but could not read every file.
+    PENDING = auto()  # It has not run since the project began to need one of its paths.
+
+
 @dataclass(frozen=True, slots=True)
 class PrivacyHints:
-    """The `owners` of a project's modules and Git remotes, and the private patterns that are `scripted` in it.
+    """The `owners` of a project's modules and Git remotes. Unless the result `is_complete`, there may be more.
 
-    Unless the result `is_complete`, there may be more of either.
+    `scripted` has a pattern for each owner in its go.sum that the `search` of its working tree has found mentioned.
     """
 
     owners: frozenset[str] = frozenset()
     scripted: frozenset[str] = frozenset()
     is_vendored: bool = False
     is_complete: bool = False
+    search: Search = Search.PENDING
+
+    @property
+    def overall_search(self) -> Search:
+        """Unreadable remotes leave the same doubt as unreadable files."""
+        return self.search if self.is_complete else max(self.search, Search.INCOMPLETE)
+
+    def after_search(self, mentions: Mentions, paths: Iterable[str]) -> PrivacyHints:
+        search = Search.COMPLETE if mentions.is_complete else Search.INCOMPLETE
+        return replace(self, scripted=mentions.patterns_for(paths), search=search)
 
 
-def read_hints(directory: Path, modules: Iterable[Path], location: Location) -> PrivacyHints:
-    """Read a project whose main modules are in the directories `modules`. This may block indefinitely."""
-    scripts = [scripted_patterns(path) for path in {directory, *modules}]
-    is_complete = location.is_known and all(item.is_complete for item in scripts)
+def read_hints(directory: Path, location: Location) -> PrivacyHints:
+    """Read a project, but leave its search pending. This may block indefinitely."""
+    is_complete = location.is_known
     owners = set(map(owner_of, location.modules))
     for repository in location.repositories:
         try:
             owners.update(_remote_owners(repository))
         except UserError:
             is_complete = False
-    return PrivacyHints(
-        owners=frozenset(owners),
-        scripted=frozenset(pattern for item in scripts for pattern in item.patterns),
-        is_vendored=os.path.lexists(directory / "vendor" / "modules.txt"),
-        is_complete=is_complete,
-    )
-
-
-def owner_of(path: str) -> str:
-    """Return the account that has `path` on a host such as github.com, and otherwise the host's domain."""
-    host, _, rest = path.lower().partition("/")
-    domain = _domain(host)
-    if domain == "gopkg.in":  # It redirects to the same account there.
-        domain = "github.com"
-    return f"{domain}/{rest.partition('/')[0]}" if domain in _OPEN_DOMAINS else domain
-
-
-def _domain(host: str) -> str:
-    labels = host.split(".")
-    domain = ".".join(labels[-2:])
-    return ".".join(labels[-3:]) if _COUNTRY_SUFFIX.fullmatch(domain) else domain
-
-
-_OPEN_DOMAINS: Final = frozenset(map(_domain, OPEN_HOSTS))
+    is_vendored = os.path.lexists(directory / "vendor" / "modules.txt")
+    return PrivacyHints(frozenset(owners), is_vendored=is_vendored, is_complete=is_complete)
 
 
 def _remote_owners(repository: str) -> Iterator[str]:

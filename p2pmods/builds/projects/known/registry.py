@@ -27,7 +27,9 @@ from p2pmods.builds.projects.known.deletion import is_absent, listed_mounts, mou
 from p2pmods.builds.projects.known.exclusions import Exclusion, Exclusions
 from p2pmods.builds.projects.known.known_project import UNREAD, BuildSettings, Committed, KnownProject, NeedPool
 from p2pmods.builds.projects.known.overflow import beyond_limits
+from p2pmods.builds.projects.known.privacy_hints import Search
 from p2pmods.builds.projects.known.projects_file import ProjectsFile, Saved
+from p2pmods.builds.projects.mentions.owners import NOT_SEARCHED
 from p2pmods.builds.projects.requirements.needs import Needs
 from p2pmods.config.values.private_lists import without_goproxy
 from p2pmods.config.values.proxy_order import UPSTREAM, ProxyOrder
@@ -43,6 +45,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.projects.known.known_project import Whereabouts
     from p2pmods.builds.projects.known.privacy_hints import PrivacyHints
     from p2pmods.builds.projects.limits import ProjectLimits
+    from p2pmods.builds.projects.mentions.owners import Mentions
     from p2pmods.config.values.private_lists import PrivateLists
     from p2pmods.go.gocmd.arguments import GoCommand
     from p2pmods.go.gomod.go_line import GoLine
@@ -262,9 +265,22 @@ class Projects:
             added = replace(_confirmed(known, settings.private), is_added=True)
             self._touch(added, settings, needs, mode, must_save=True)
 
-    def confirm(self, directory: str, private: Iterable[PrivateLists]) -> None:
-        """Record the patterns with which a known project's modules are downloaded. Later uses only add to them."""
-        self._change(directory, lambda old: _confirmed(old, private))
+    def confirm(
+        self, directory: str, private: Iterable[PrivateLists], paths: Iterable[str] = (), *, is_get: bool = False
+    ) -> None:
+        """Record the patterns with which a known project's modules are downloaded. Later uses only add to them.
+
+        `paths` are the doubtful ones that the download has confirmed.
+        """
+
+        def change(old: KnownProject) -> KnownProject:
+            confirmed_paths = old.confirmed_paths.union(paths)
+            if len(confirmed_paths) > MAX_NEEDS:
+                confirmed_paths &= {need.path for need in old.listed}
+            new = _confirmed(old, private)
+            return replace(new, confirmed_paths=confirmed_paths, has_run_get=old.has_run_get or is_get)
+
+        self._change(directory, change)
 
     def _check_room_to_add(self, new: KnownProject) -> None:
         added = [new.repository, *(project.repository for project in self.known() if project.is_added)]
@@ -408,12 +424,14 @@ class Projects:
         stamp: str = "",
         detached_at: float = 0.0,
         hints: PrivacyHints | None = None,
+        mentions: Mentions = NOT_SEARCHED,
     ) -> KnownProject | None:
         """Replace the needs of a known project's working tree, its `problem` and its `location`, and return it.
 
         None keeps the present value. With a problem, the needs and the location are added to instead.
         `go_lines` and `stamp` belong to `needs`, and the earlier lines stay if a problem has left none.
         `detached_at` is when a detached HEAD was last moved. Call `extend_exclusions` with the location first.
+        `mentions` are from a quick search of the working tree, and belong to `hints`.
         """
 
         def change(old: KnownProject) -> KnownProject:
@@ -424,7 +442,7 @@ class Projects:
             if needs is not None:
                 changed = replace(changed, checked_out_at=detached_at if detached_at > old.at else 0.0)
             if hints is not None:
-                changed = replace(changed, hints=hints)
+                changed = replace(changed, hints=_with_search(hints, changed, mentions))
             if location is None:
                 return changed
             is_complete = location.is_known and not problem
@@ -436,6 +454,16 @@ class Projects:
                 self.stamps[directory] = stamp
                 self._is_unsaved = True
             return self._projects.get(directory)
+
+    def update_search(self, directory: str, listed: tuple[Need, ...], mentions: Mentions) -> None:
+        """Record a full search of a project's working tree, unless its needs are no longer the `listed` ones."""
+
+        def change(old: KnownProject) -> KnownProject:
+            if old.listed != listed:
+                return old
+            return replace(old, hints=old.hints.after_search(mentions, (need.path for need in listed)))
+
+        self._change(directory, change)
 
     def update_commits(
         self, directory: str, fetched: tuple[Need, ...], rest: tuple[Need, ...], committed: Committed
@@ -546,7 +574,10 @@ class Projects:
     def _with_needs(self, project: KnownProject, needs: Needs | None) -> KnownProject:
         if needs is None or needs == (project.listed, project.build):
             return project
-        return replace(project, listed=self.share(needs.listed), build=self.share(needs.build))
+        hints = project.hints
+        if not project.has_searched_for(need.path for need in needs.listed):
+            hints = replace(hints, search=Search.PENDING)
+        return replace(project, listed=self.share(needs.listed), build=self.share(needs.build), hints=hints)
 
     def _commit(
         self, old: KnownProject | None, new: KnownProject, *, is_use: bool = False, must_save: bool = False
@@ -617,6 +648,14 @@ def _lists_after_use(project: KnownProject, command: tuple[PrivateLists, ...]) -
 def _confirmed(project: KnownProject, private: Iterable[PrivateLists]) -> KnownProject:
     settings = replace(project.settings, private=tuple(dict.fromkeys(without_goproxy(private))))
     return replace(project, settings=settings, is_confirmed=True, confirmed_private=settings.private)
+
+
+def _with_search(hints: PrivacyHints, project: KnownProject, mentions: Mentions) -> PrivacyHints:
+    """Add a quick search to new `hints`. If it was cut short, the project's last full search still counts."""
+    searched = hints.after_search(mentions, (need.path for need in project.listed))
+    if mentions.is_complete:
+        return searched
+    return replace(searched, scripted=searched.scripted | project.hints.scripted, search=project.hints.search)
 
 
 def _with_earlier(needs: Needs, project: KnownProject) -> Needs:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import MalformedData
 from p2pmods.base.system.files import read_regular
-from p2pmods.builds.projects.known.privacy_hints import owner_of
+from p2pmods.builds.projects.mentions.owners import owner_of
 from p2pmods.go.gomod.info import MAX_INFO, parse_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 
@@ -27,6 +27,10 @@ class CachedCopies:
 
     def has(self, path: str) -> bool:
         return any(item.versions(path) for item in self._caches)
+
+    def has_mod(self, path: str) -> bool:
+        """An `.info` file alone is no download: `go build` writes one for the module that it builds."""
+        return any(version.mod for item in self._caches for version in item.versions(path))
 
     @cached_property
     def cloned_owners(self) -> set[str]:

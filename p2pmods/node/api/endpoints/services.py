@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
     from p2pmods.builds.buildcache.service import BuildCache
     from p2pmods.builds.projects.known.registry import Projects
-    from p2pmods.builds.projects.review.path_review import PathReview
+    from p2pmods.builds.projects.review.reviewer import PathReviewer
     from p2pmods.builds.sessions.build_cache_subscriber import BuildCacheSubscriber
     from p2pmods.builds.sessions.go_sessions import GoSessions
     from p2pmods.builds.sessions.session import Access, SessionRegistry
@@ -42,7 +42,7 @@ class NodeServices:
     swarms: SwarmControl
     privacy: Privacy
     projects: Projects
-    path_review: PathReview
+    path_review: PathReviewer
     sessions: SessionRegistry
     go_sessions: GoSessions
     build_cache: BuildCache

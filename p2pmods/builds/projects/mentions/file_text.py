@@ -1,0 +1,165 @@
+"""Finds the owners in the text of one file, which is untrusted. Nothing here does I/O.
+
+Finding too few owners leaks a path, and finding too many stops the prefetching of public modules. So every owner that
+is spelled out counts, except in a reference to a module version, which is never a pattern. A lone word such as `acme`
+counts only if the file seems to assemble its patterns from parts, as in `github.com/$(ORG)`.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from typing import Final
+
+from p2pmods.builds.projects.mentions.owners import OPEN_DOMAINS, Mentions, domain_of, owner_of
+
+VARIABLES: Final = ("GOPRIVATE", "GONOPROXY", "GONOSUMDB")
+HEAD_SIZE: Final = 8000  # Bytes that decide whether a file is binary, as in Git.
+MAX_TEXT_SIZE: Final = 4 << 20  # Bytes. A larger file that contains a variable counts as not searched.
+MAX_TOTAL_TEXT_SIZE: Final = 16 << 20  # characters in all files of one tree that contain a variable
+MAX_INCLUDES: Final = 20  # in one file
+_UTF16_MARKS: Final = (b"\xff\xfe", b"\xfe\xff")
+_LOWERCASE_VARIABLES: Final = tuple(name.lower().encode() for name in VARIABLES)
+_ANY_VARIABLE: Final = "|".join(VARIABLES)
+# Windows ignores the case of a variable, but `argoPrivateKey` is none.
+_VARIABLE: Final = re.compile(rf"{_ANY_VARIABLE}|(?i:(?<![a-z])(?:{_ANY_VARIABLE})(?![a-z]))")
+_CHANGELOG: Final = re.compile(r"(?i)(change|history|news|release).*\.(md|rst|txt|adoc)|changelog|changes|news")
+_PATH: Final = re.compile(r"[\w.~/-]++")
+_VERSION_AFTER_PATH: Final = re.compile(r"[`\])]{0,2}(?:@(?:v?\d|latest)| (?:from v?|to v?|v)\d++\.\d)")
+_PLAIN_ASSIGNMENT: Final = re.compile(
+    rf"""(?:{_ANY_VARIABLE})[ \t:=?"']++(?:[\w-]++\.[\w.-]++/[\w./*-]++,?)++(?<!,)["']?(?:\s*+$| ++[\w#&])"""
+)
+_INCLUDE: Final = re.compile(
+    r"(?:\b(?:s?include|source(?:_env)?|dotenv|env_file|load|cat)\b|(?<![^\s(])(?:<|\.(?= )))(.{1,200})"
+)
+_ESCAPE: Final = re.compile(r"\\[nrt]")
+_EXPANSION: Final = re.compile(r"\$[({]\w{1,80}[)}]|\$\w++|\$?\{\{[^{}\n]{1,80}\}\}|%\w++%|%s|\[[\w^-]{1,40}\]")
+_ADDRESS: Final = re.compile(r"([a-z0-9*?.-]++)(?=(?:(?::\d++)?[/:]([\w*?.~-]*+)(\{?))?)")
+_OPEN_ENDED_DOMAIN: Final = re.compile(r"[*}]\.[a-z]{2}|[a-z]\.[*{]")
+_WORD: Final = re.compile(r"[a-z0-9][\w.-]*+")
+_COMMON_ENDINGS: Final = ("com", "org", "net", "io")  # `*.com` says nothing about an owner.
+_MIN_GLOB_LETTERS: Final = 2  # Neither does `github.com/*` or `*.*`.
+_MAX_NAME_LENGTH: Final = 200
+
+
+def is_skipped(path: str) -> bool:
+    """Return whether a file is the code of a dependency, which sets nothing for this project."""
+    return "/node_modules/" in f"/{path}" or (path.endswith(".go") and "/vendor/" in f"/{path}")
+
+
+def is_changelog(path: str) -> bool:
+    return bool(_CHANGELOG.fullmatch(posixpath.basename(path)))
+
+
+def is_binary(content: bytes) -> bool:
+    return b"\0" in content[:HEAD_SIZE] and not _is_utf16(content)
+
+
+def _is_utf16(content: bytes) -> bool:
+    head = content[:32]
+    halves = head[::2], head[1::2]
+    return content.startswith(_UTF16_MARKS) or any(
+        not any(one) and all(other) for one, other in (halves, halves[::-1])
+    )
+
+
+def decode(content: bytes) -> str:
+    """Return the text of a file, or "" if it is binary. Only its ASCII characters matter."""
+    return _text_bytes(content).decode("ascii", "replace")
+
+
+def _text_bytes(content: bytes) -> bytes:
+    if b"\0" not in content[:HEAD_SIZE]:
+        return content
+    return content.replace(b"\0", b"") if _is_utf16(content) else b""
+
+
+def text_with_variable(content: bytes) -> str:
+    """Return the text of a file that contains one of the `VARIABLES`, and otherwise ""."""
+    lowercase = _text_bytes(content).lower()
+    if not any(name in lowercase for name in _LOWERCASE_VARIABLES):  # This is much faster than the expression.
+        return ""
+    text = decode(content)
+    return text if _VARIABLE.search(text) else ""
+
+
+def included_files(path: str, text: str) -> list[str]:
+    """Return the files from which the one at `path` may take a value, such as `config.mk` in `include config.mk`.
+
+    All paths are relative to the top of the tree.
+    """
+    if _has_only_plain_values(text):
+        return []
+    words = (word for rest in _INCLUDE.findall(text) for word in _PATH.findall(rest))
+    names = dict.fromkeys(word.lstrip("/") for word in words if not word.endswith((".go", ".mod", ".sum", ".md")))
+    likely = sorted(names, key=lambda name: "." not in name)[:MAX_INCLUDES]
+    bases = posixpath.dirname(path), ""
+    return sorted({posixpath.normpath(posixpath.join(base, name)) for name in likely for base in bases})
+
+
+def _has_only_plain_values(text: str) -> bool:
+    """Return whether each variable is followed by its whole value, as in `GOPRIVATE=github.com/acme`."""
+    lines = filter(_VARIABLE.search, text.splitlines())
+    return all(len(_PLAIN_ASSIGNMENT.findall(line)) == len(_VARIABLE.findall(line)) for line in lines)
+
+
+def mentions_in(text: str, *, is_changelog: bool = False) -> Mentions:
+    """Return the owners in a text. A changelog names every dependency sooner or later, so little of it counts."""
+    may_be_assembled = not _has_only_plain_values(text)
+    text = "\n".join(_relevant_lines(text, is_changelog=is_changelog))
+    text = _ESCAPE.sub(" ", text).replace("\\", "").lower()
+    with_wildcards = _EXPANSION.sub("*", text)
+    names, globs = set[str](), set[str]()
+    has_host_without_account = False
+    for host, account, brace in _ADDRESS.findall(with_wildcards):
+        owner = _owner_at(host.strip(".-"), account.rstrip(".") + ("*" if brace else ""))
+        name = owner.rpartition("/")[2]
+        has_wildcard = "*" in name or "?" in name
+        has_host_without_account |= "/" in owner and (has_wildcard or not name)
+        if not has_wildcard:
+            names.add(owner)
+        elif sum(map(str.isalnum, name)) >= _MIN_GLOB_LETTERS:
+            globs.add(owner)
+    words = _words(text) if may_be_assembled else set()
+    if has_host_without_account:
+        names.update(f"/{word}" for word in words)
+    if _OPEN_ENDED_DOMAIN.search(with_wildcards):
+        names.update(f"{word}." for word in words)
+    return Mentions.union([Mentions(frozenset(names - {""}), frozenset(globs))])
+
+
+def _relevant_lines(text: str, *, is_changelog: bool) -> list[str]:
+    """Keep each line with a variable whole, and also the next one, which may continue it."""
+    lines = []
+    follows_variable = False
+    for line in text.splitlines():
+        has_variable = bool(_VARIABLE.search(line))
+        if has_variable or follows_variable:
+            lines.append(line)
+        elif not is_changelog:
+            lines.append(_PATH.sub(_unless_versioned, line))
+        follows_variable = has_variable
+    return lines
+
+
+def _unless_versioned(word: re.Match[str]) -> str:
+    is_module_version = "/" in word[0] and _VERSION_AFTER_PATH.match(word.string, word.end())
+    return "" if is_module_version else word[0]
+
+
+def _owner_at(host: str, account: str) -> str:
+    """Return what `host/account` stands for in `Mentions`, or "". Either part may have wildcards."""
+    if len(host) + len(account) > _MAX_NAME_LENGTH:
+        return ""
+    if "." not in host:
+        return f"/{account}" if host == "*" and account.replace("-", "").isalnum() else ""
+    domain = domain_of(host.lstrip("*"))  # The wildcard may stand for earlier items of a list.
+    if domain in OPEN_DOMAINS or domain == "gopkg.in":
+        return owner_of(f"{domain}/{account}")
+    if "*" in domain or "?" in domain or domain.startswith("."):
+        return "" if host.lstrip("*?.") in _COMMON_ENDINGS else host
+    return domain
+
+
+def _words(text: str) -> set[str]:
+    return {word.rstrip(".-") for word in _WORD.findall(text) if len(word) <= _MAX_NAME_LENGTH}
