@@ -23,9 +23,11 @@ if TYPE_CHECKING:
 
 _SETTINGS: Final = re.compile(
     # Go's variables have no underscore, unlike GOOGLE_APPLICATION_CREDENTIALS.
-    r"P2PMODS_\w+|GO[A-Z0-9]+|PATH|NETRC|SSL_CERT_(FILE|DIR)|GIT_SSL_CAINFO|GIT_SSH(_COMMAND)?|XDG_(CONFIG|DATA)_HOME"
-    r"|(ASDF|MISE)_DATA_DIR|GOENV_ROOT|(?i:(HTTP|HTTPS|NO|ALL)_PROXY)"
+    r"P2PMODS_\w+|GO[A-Z0-9]+|PATH|NETRC|SSL_CERT_(FILE|DIR)|GIT_SSL_CA(INFO|PATH)|GIT_SSH(_COMMAND)?"
+    r"|XDG_(CONFIG|DATA)_HOME|(ASDF|MISE)_DATA_DIR|GOENV_ROOT|(?i:(HTTP|HTTPS|NO|ALL)_PROXY)"
 )
+# A node must not inherit these from the command that starts it, because they can turn off Git's TLS verification.
+_TLS_SWITCHES: Final = frozenset({"GIT_SSL_NO_VERIFY", "GIT_CONFIG_PARAMETERS"})
 # These belong to one release of Go or to one shell, and `go` fails once their directory is gone.
 STALE_VARIABLES: Final = frozenset({"GOROOT", "GOTOOLDIR", "GOTMPDIR"})
 # The variables that `obstore` reads, by the scheme of the bucket's URL.
@@ -36,7 +38,7 @@ _BUCKETS: Final = {
 }
 _CREDENTIAL: Final = re.compile("KEY|SECRET|TOKEN|CREDENTIAL|SERVICE_ACCOUNT")
 _TEMPORARY: Final = re.compile(r"\w+_(SESSION|BEARER|STORAGE)_TOKEN|AWS_TOKEN|AZURE_\w*SAS_\w+|SSH_AUTH_SOCK")
-_FILE: Final = re.compile(r"NETRC|\w+_(FILE|DIR|PATH|CAINFO|BUNDLE|CREDENTIALS|ASKPASS)|\w*SERVICE_ACCOUNT")
+_FILE: Final = re.compile(r"NETRC|\w+_(FILE|DIR|PATH|CAINFO|CAPATH|BUNDLE|CREDENTIALS|ASKPASS)|\w*SERVICE_ACCOUNT")
 
 
 def environment_to_save(environ: Mapping[str, str]) -> dict[str, str]:
@@ -83,7 +85,8 @@ def with_saved(environ: Mapping[str, str], saved: Mapping[str, str]) -> dict[str
 
 def without_settings(environ: Mapping[str, str]) -> dict[str, str]:
     """Return `environ` without the settings of p2pmods, Go and Git, apart from PATH."""
-    return {name: text for name, text in environ.items() if name == "PATH" or not _SETTINGS.fullmatch(name)}
+    settings = {*filter(_SETTINGS.fullmatch, environ), *_TLS_SWITCHES} - {"PATH"}
+    return {name: text for name, text in environ.items() if name not in settings}
 
 
 def variable_problems(config: Config, saved: Mapping[str, str]) -> list[Problem]:

@@ -153,13 +153,17 @@ class HostReachability:
             self._outages[host] = replace(outage, last_attempt_at=now, blocked_until=None, waited=0.0)
         return delay
 
+    def record_request(self, host: str, *, now: float) -> None:
+        """Count a recent request to `host` for `next_to_probe`."""
+        self._last_request_at[host] = now
+        self.on_request.notify()
+
     def retry_delay(self, host: str, *, now: float) -> float:
         """Return the same delay as `begin_attempt`, but without starting an attempt.
 
         The call counts as a recent request to `host` for `next_to_probe`.
         """
-        self._last_request_at[host] = now
-        self.on_request.notify()
+        self.record_request(host, now=now)
         outage = self._outages.get(host)
         if outage is None:
             return 0.0

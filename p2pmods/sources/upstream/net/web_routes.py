@@ -5,8 +5,16 @@ route belongs to the request:
 
 - An inspected command takes the route in its own variables. If it names no proxy or no certificates, as an editor
   often does not, those of the node are its fallback. It never takes another command's route.
-- Any other request takes the last route that worked, and falls back to the node's own. A command's password is kept
-  only in memory, and is used for background work but not for peers or other clients.
+- Any other request may *borrow* a command's web proxies, but always with the node's own certificates. With those of
+  the command, a proxy that inspects TLS could read other projects' logins and source. A command's password is kept
+  only in memory, and is borrowed for background work but not for peers or other clients.
+
+A request without a command tries these routes in order:
+
+1. The proxies through which the host has last answered. If that request had a command's own certificates, they may
+   inspect TLS, so the node's own route comes before them.
+2. The node's own route.
+3. The proxies of the last command that has reached any host.
 """
 
 from __future__ import annotations
@@ -102,6 +110,9 @@ class WebRoute:
     def has_password(self) -> bool:
         return any("@" in value for _, value in self.proxy_variables)
 
+    def with_certificates_of(self, other: WebRoute) -> WebRoute:
+        return replace(self, roots=other.roots, git_roots=other.git_roots)
+
     def proxy_for(self, url: Destination) -> str | None:
         """Return the URL of the web proxy that `go` would use for `url`, or None."""
         return self.proxies.proxy_for(url.scheme, url.host, url.port)
@@ -172,14 +183,15 @@ class WebRoutes:
 
     def __init__(self, environ: Mapping[str, str]) -> None:
         self.own = WebRoute.of(environ)
+        # These two have only the node's own certificates.
         self._latest = self.own
-        self._latest_by_host: BoundedDict[tuple[str, int], WebRoute] = BoundedDict(MAX_ROUTES)
+        self._first_by_host: BoundedDict[tuple[str, int], list[WebRoute]] = BoundedDict(MAX_ROUTES)
         # The candidate with which a command's route has last reached a host.
         self._preferred: BoundedDict[tuple[WebRoute, str, int], WebRoute] = BoundedDict(MAX_ROUTES)
 
     @property
     def current(self) -> WebRoute:
-        """The route of the calling task's command, or else the last one that worked."""
+        """The route of the calling task's command, or else the one that was borrowed from the last command."""
         return _command_route() or self._latest
 
     def candidates(self, url: Destination) -> list[WebRoute]:
@@ -192,8 +204,14 @@ class WebRoutes:
         return [route for route in routes if is_background or route == self.own or not route.has_password]
 
     def for_background(self, url: Destination) -> list[WebRoute]:
-        first = self._latest_by_host.get((url.host, url.port), self._latest)
-        return list(dict.fromkeys([first, self._latest, self.own]))
+        first = self._first_by_host.get((url.host, url.port), [])
+        return list(dict.fromkeys([*first, self.own, self._latest]))
+
+    def is_last_resort(self, url: Destination, route: WebRoute) -> bool:
+        """Return whether the candidate `route` is borrowed, and must not be tried before the node's own."""
+        if _command_route() is not None:
+            return False
+        return route not in (self.own, self.for_background(url)[0])
 
     def _for_command(self, command: WebRoute, url: Destination) -> list[WebRoute]:
         own = self.own
@@ -213,16 +231,25 @@ class WebRoutes:
 
     def record_success(self, url: Destination, route: WebRoute) -> None:
         """Record that the host of `url` has answered the calling task on `route`."""
+        borrowed = route.with_certificates_of(self.own)
         if (command := _command_route()) is not None:
             self._preferred[command, url.host, url.port] = route
-        self._latest = self._latest_by_host[url.host, url.port] = route
+            self._latest = borrowed
+        has_other_certificates = not {*route.roots, *route.git_roots} <= {*self.own.roots, *self.own.git_roots}
+        self._first_by_host[url.host, url.port] = [self.own, borrowed] if has_other_certificates else [borrowed]
+
+    def has_reached(self, url: Destination) -> bool:
+        """Return whether the host of `url` has answered the route of the calling task's command on this network."""
+        command = _command_route()
+        return command is not None and (command, url.host, url.port) in self._preferred
 
     def record_rejected_login(self, route: WebRoute) -> None:
         """Stop using a command's `route` in the background, because repeated bad logins may lock the account."""
-        if self._latest == route:
+        rejected = route.with_certificates_of(self.own)
+        if self._latest == rejected:
             self._latest = self.own
-        for host in [host for host, latest in self._latest_by_host.items() if latest == route]:
-            del self._latest_by_host[host]
+        for host in [host for host, routes in self._first_by_host.items() if rejected in routes]:
+            del self._first_by_host[host]
 
     def network_changed(self) -> None:
         """Let each command try its own route first again."""

@@ -413,7 +413,7 @@ class ProxyClient:
     def _record_result(self, request: UpstreamRequest, error: UpstreamFailed | None, started: float) -> None:
         authority, now = request.url.authority, trio.current_time()
         if request.route is not None and (error is None or isinstance(error, NotFound)):
-            self.web_routes.record_success(request.url, request.route)
+            self.host_checker.record_success(request.url, request.route)
         reachability = self.host_checker.reachability_for(request.url)
         if isinstance(error, Unreachable):
             # A peer could choose a request that times out, in order to make this host look unreachable. A request

@@ -93,11 +93,19 @@ class HostChecker:
         """Record that no route has reached `url`. That also holds for background work if it has no other route."""
         routes = self.web_routes
         affected = {self.reachability_for(url)}
-        tried = {route.connection_key(url) for route in routes.candidates(url)}
+        failed = routes.candidates(url)
+        if routes.has_reached(url):  # The command's certificates have worked, so they are not the cause.
+            failed += [route.with_certificates_of(routes.own) for route in failed]
+        tried = {route.connection_key(url) for route in failed}
         if all(route.connection_key(url) in tried for route in routes.for_background(url)):
             affected.add(self._reachability)
         for reachability in affected:
             reachability.failed(url.authority, started=started, now=trio.current_time())
+
+    def record_success(self, url: RequestUrl, route: WebRoute) -> None:
+        """Record that `url` has answered on `route`. If background work has failed there, it is worth a new probe."""
+        self.web_routes.record_success(url, route)
+        self._reachability.record_request(url.authority, now=trio.current_time())
 
     def network_changed(self) -> None:
         self._other_breakers.clear()
@@ -118,7 +126,12 @@ class HostChecker:
                 self._pool.release(url, connection)
                 return sorted(routes, key=lambda route: route.proxy_variables != connection.route.proxy_variables)
             self._route_test_failed_at[key] = trio.current_time()
-        return sorted(routes, key=lambda route: not route.proxy_variables)  # A direct connection is likely to hang.
+
+        def rank(route: WebRoute) -> tuple[bool, bool]:
+            is_likely_to_hang = not route.proxy_variables
+            return self.web_routes.is_last_resort(site, route), is_likely_to_hang
+
+        return sorted(routes, key=rank)
 
     @property
     def external_hosts(self) -> Collection[str]:

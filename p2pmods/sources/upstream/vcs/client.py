@@ -236,6 +236,8 @@ class VersionControl:
             return {}
         reference = self._clones_for(client_env, settings)
         async with self._checkouts.use_once(modules[0].path) as checkout:
+            if client_env is None:
+                checkout.web_route = (await self._routes_to(_site_of(checkout.path)))[0]
             with suppress(OSError, LimitExceeded):
                 (checkout.work_dir / "origins").write_text(format_reuse(origins))
                 env = self._environment(checkout, client_env, settings) | _NO_DIALOGS
@@ -383,7 +385,7 @@ class VersionControl:
 
     async def _run_on_any_route(self, checkout: Checkout, start: Callable[[], Awaitable[Completed]]) -> Completed:
         """Run `go` in the node's own environment on one web route after another, until it reaches the host."""
-        site, checker = _site_of(checkout.path), self._host_checker
+        site = _site_of(checkout.path)
 
         async def run(route: WebRoute) -> Completed:
             checkout.web_route = route
@@ -392,7 +394,7 @@ class VersionControl:
             self._web_routes.record_success(site, route)
             return result
 
-        routes = self._web_routes.candidates(site) if checker is None else await checker.routes_for_program(site)
+        routes = await self._routes_to(site)
         for route in routes[:-1]:
             try:
                 return await run(route)
@@ -400,6 +402,11 @@ class VersionControl:
                 if checkout.is_tainted or isinstance(error, (Unresponsive, NeedsNewerGo)):
                     raise
         return await run(routes[-1])
+
+    async def _routes_to(self, site: Site) -> list[WebRoute]:
+        if self._host_checker is None:
+            return self._web_routes.candidates(site)
+        return await self._host_checker.routes_for_program(site)
 
     def _reachability_for(self, path: str, client_env: ClientEnvironment | None) -> HostReachability:
         if client_env is not None:

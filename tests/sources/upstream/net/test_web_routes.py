@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import gc
 import os
+import shutil
 import ssl
 import sys
+from contextlib import asynccontextmanager
 from functools import partial
 
 import pytest
@@ -17,8 +19,11 @@ from p2pmods.base.concurrency.singleflight import Singleflight
 from p2pmods.base.concurrency.waiting_clients import client_waits
 from p2pmods.base.errors import NotFound, Refused, Unavailable
 from p2pmods.cli.doctor.web_proxy import check_web_proxy
+from p2pmods.cli.installer.service.settings import ServiceSettings, settings_to_save
 from p2pmods.config.settings.load import load_config
 from p2pmods.go.gocmd.release import GoRelease
+from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.health import Severity
 from p2pmods.sources.upstream.errors import Unresponsive
 from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
@@ -40,6 +45,7 @@ from tests.sources.upstream.vcs.clients import resolve_nothing
 from tests.sources.upstream.vcs.metered_host import go
 
 DEAD = "http://ada:s3cret@127.0.0.1:9"
+HASH_TAGS = VersionControl.hash_tags  # A fixture replaces it in all tests.
 
 needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs sh, SSL_CERT_FILE and inspected commands")
 
@@ -296,24 +302,193 @@ async def test_https_refusal_is_repeated_on_the_saved_proxy(net, tmp_path, monke
     assert tunnels == [net.office.url]
 
 
+async def test_background_work_tries_its_own_route_first_for_a_host_that_no_command_has_contacted(net):
+    net.start_node()
+    assert await net.command(HTTP_PROXY=net.office.url) == "office"
+    net.url = net.url.replace("proxy.example", "corp.example")
+    assert await net.get() == "direct"
+    assert net.office.connections == 1
+
+
+@pytest.mark.parametrize("firewall", ["drop", "reject", "block page"])
+async def test_background_work_follows_a_laptop_to_the_office_and_home(net, monkeypatch, firewall):
+    monkeypatch.setattr(pool, "DEFAULT_HEAD_START", 0.01 if firewall == "drop" else 60)
+    net.start_node()
+    net.firewall, net.statuses["direct"] = firewall, 403
+    await net.command(HTTP_PROXY=net.office.url)
+    net.url = net.url.replace("proxy.example", "corp.example")
+    assert await net.get() == "office"
+    net.firewall, net.statuses = "", {"office": 502}
+    assert await net.get() == "direct"
+
+
+async def test_background_work_keeps_a_commands_proxy_after_it_has_reached_another_host_directly(net):
+    net.start_node()
+    await net.command(HTTP_PROXY=net.office.url)
+    net.url = net.url.replace("proxy.example", "intranet.example")
+    assert await net.get() == "direct"
+    net.firewall, net.url = "reject", net.url.replace("intranet.example", "corp.example")
+    assert await net.get() == "office"
+
+
+async def test_proxy_of_a_command_with_its_own_certificates_is_only_a_fallback(net):
+    net.start_node()
+    inspected = partial(net.command, HTTP_PROXY=net.office.url, SSL_CERT_FILE="/debug.pem")
+    assert await inspected() == "office"
+    assert await net.get() == "direct"
+    await inspected()
+    net.firewall = "reject"
+    net.client.network_changed()
+    assert await net.get() == "office"
+
+
+async def test_rejected_password_of_a_command_with_its_own_certificates_is_not_repeated(net):
+    net.firewall = "reject"
+    net.start_node()
+    log_in = partial(net.command, HTTP_PROXY=net.office.url.replace("//", "//ada:s3cret@"), SSL_CERT_FILE="/a.pem")
+    await log_in()
+    net.statuses["office"] = 407
+    with pytest.raises(Unavailable):
+        await log_in()
+    requests = len(net.office.requests)
+    net.client.network_changed()  # This closes the circuit breakers.
+    with pytest.raises(Unavailable):
+        await net.get()
+    assert len(net.office.requests) == requests
+
+
+@asynccontextmanager
+async def secure_site(net, tmp_path, monkeypatch):
+    """Start a node that trusts `site.pem`, and yield the site, and a server that poses as it with `debug.pem`.
+
+    The tunnels of the office's proxy end at the site, and those of the VPN's at the other server.
+    """
+    site, inspector = secure_server(tmp_path / "site.pem"), secure_server(tmp_path / "debug.pem")
+
+    async def tunnel(self, via, url, watchdog, route):
+        return await self._dial("127.0.0.1", (inspector if via == net.vpn.url else site).port, watchdog)
+
+    monkeypatch.setattr(pool.ConnectionPool, "_dial_proxy", tunnel)
+    site.fault("/", faults.body(b"site"))
+    inspector.fault("/", faults.body(b"inspector"))
+    async with site.running(), inspector.running():
+        net.start_node(SSL_CERT_FILE=str(tmp_path / "site.pem"))
+        net.url = f"https://proxy.example:{site.port}"
+        yield site, inspector
+
+
 @needs_linux
 @pytest.mark.slow
-async def test_git_gets_the_variables_of_the_command_or_else_the_saved_ones(net, tmp_path):
+@pytest.mark.parametrize("client", ["background", "container", "editor", "shell"])
+@pytest.mark.parametrize("firewall", ["open", "reject"])
+async def test_inspecting_proxy_sees_only_the_command_that_trusts_it(net, tmp_path, monkeypatch, client, firewall):
+    async with secure_site(net, tmp_path, monkeypatch) as (_, inspector):
+        net.firewall = firewall
+        assert await net.command(HTTPS_PROXY=net.vpn.url, SSL_CERT_FILE=str(tmp_path / "debug.pem")) == "inspector"
+        contexts = {
+            "background": fail_fast(),
+            "container": client_waits(started_at=trio.current_time()),
+            "editor": net.shell(),
+            "shell": net.shell(HTTPS_PROXY=net.vpn.url),
+        }
+        with contexts[client]:
+            if firewall == "reject" or client == "shell":
+                with pytest.raises(Unavailable):
+                    await net.get()
+            else:
+                assert await net.get() == "site"
+        assert len(inspector.requests) == 1
+
+
+@needs_linux
+@pytest.mark.slow
+async def test_background_work_uses_a_proxy_that_needs_none_of_its_commands_certificates(net, tmp_path, monkeypatch):
+    async with secure_site(net, tmp_path, monkeypatch):
+        net.firewall = "reject"
+        shutil.copy(tmp_path / "site.pem", tmp_path / "bundle.pem")
+        await net.command(HTTPS_PROXY=net.office.url, SSL_CERT_FILE=str(tmp_path / "bundle.pem"))
+        assert await net.get() == "site"
+
+
+@needs_linux
+@pytest.mark.slow
+async def test_node_notices_an_outage_through_a_command_with_other_certificates(net, tmp_path, monkeypatch):
+    async with secure_site(net, tmp_path, monkeypatch) as (site, _):
+        shutil.copy(tmp_path / "site.pem", tmp_path / "bundle.pem")
+        command = partial(net.command, SSL_CERT_FILE=str(tmp_path / "bundle.pem"))
+        await command()
+        with pytest.raises(Unavailable, match="certificate"):
+            await net.command(SSL_CERT_FILE=str(tmp_path / "debug.pem"))
+        assert not net.client.reachability.has_outage
+
+        site.clear_faults()
+        site.fault("/", faults.reset())
+        net.firewall = "reject"
+        with pytest.raises(Unavailable):
+            await command()
+        reachability, host = net.client.reachability, f"proxy.example:{site.port}"
+        assert reachability.is_network_down
+        assert reachability.next_to_probe([host], now=trio.current_time()) == host
+
+
+def version_control(net, tmp_path, variables):
+    """Return a client whose `go` writes these shell variables to the file `log`."""
     program = tmp_path / "go"
-    program.write_text(f'#!/bin/sh\necho "$HTTPS_PROXY,$all_proxy" >>{tmp_path}/log\necho \'{{"Version":"v1.0.0"}}\'')
+    program.write_text(f'#!/bin/sh\necho "{variables}" >>{tmp_path}/log\necho \'{{"Version":"v1.0.0"}}\'')
     program.chmod(0o700)
-    net.firewall = "reject"
-    net.start_node(HTTPS_PROXY=DEAD)
-    vcs = VersionControl(
+    return VersionControl(
         program,
         tmp_path / "vcs",
         reachability=net.client.reachability,
         limits=VcsLimits(),
-        hosts=InternalHostGuard(routes=net.client.web_routes, resolve=resolve_nothing),
+        hosts=InternalHostGuard(Patterns("proxy.example"), routes=net.client.web_routes, resolve=resolve_nothing),
         environ=net.saved,
         settings=lambda _: {},
         host_checker=net.client.host_checker,
     )
+
+
+@needs_linux
+@pytest.mark.slow
+async def test_git_in_the_background_gets_a_commands_proxy_but_not_its_trust(net, tmp_path):
+    net.firewall = "reject"
+    net.start_node(GIT_SSL_CAINFO="/own.pem")
+    vcs = version_control(net, tmp_path, "$HTTPS_PROXY,$GIT_SSL_CAINFO,$SSL_CERT_FILE$GIT_SSL_NO_VERIFY$GOINSECURE")
+    trust = {"GIT_SSL_CAINFO": "/a.pem", "SSL_CERT_FILE": "/a.pem", "GIT_SSL_NO_VERIFY": "1", "GOINSECURE": "*"}
+    with net.shell(HTTPS_PROXY=DEAD, **trust):
+        await vcs.query("inspected.example/lib", "main")
+    with net.shell(HTTPS_PROXY=DEAD):
+        await vcs.query("tunneled.example/lib", "main")
+    for host in ("tunneled", "inspected", "new"):
+        await vcs.query(f"{host}.example/lib", "main")
+    assert (tmp_path / "log").read_text().split()[2:] == [f"{DEAD},/own.pem,", ",/own.pem,", ",/own.pem,"]
+
+
+@needs_linux
+@pytest.mark.slow
+async def test_tag_check_finds_the_proxy_for_a_host_that_no_command_has_contacted(net, tmp_path, monkeypatch):
+    async with secure_site(net, tmp_path, monkeypatch):
+        net.firewall = "reject"
+        await net.command(HTTPS_PROXY=net.office.url, **net.saved)
+        vcs = version_control(net, tmp_path, "$HTTPS_PROXY")
+        await HASH_TAGS(vcs, {ModuleVersion("proxy.example/lib", "v1.0.0"): {}}, None)  # on another port
+    assert (tmp_path / "log").read_text().split() == [net.office.url]
+
+
+def test_node_inherits_no_trust_from_the_command_that_starts_it(tmp_path):
+    for_git = ("GIT_SSL_CAPATH", "GIT_SSL_NO_VERIFY", "GIT_CONFIG_PARAMETERS")
+    command = {"HOME": "/home/ada", **dict.fromkeys(("HTTPS_PROXY", "SSL_CERT_FILE", "GOINSECURE", *for_git), "1")}
+    assert ServiceSettings({}, {}).node_environment(command) == {"HOME": "/home/ada"}
+    from_setup = settings_to_save({}, {"GIT_SSL_CAPATH": str(tmp_path)}, tmp_path)
+    assert from_setup.node_environment(command)["GIT_SSL_CAPATH"] == str(tmp_path)
+
+
+@needs_linux
+@pytest.mark.slow
+async def test_git_gets_the_variables_of_the_command_or_else_the_saved_ones(net, tmp_path):
+    net.firewall = "reject"
+    net.start_node(HTTPS_PROXY=DEAD)
+    vcs = version_control(net, tmp_path, "$HTTPS_PROXY,$all_proxy")
     for environ in ({"HTTPS_PROXY": net.vpn.url, "all_proxy": net.office.url}, {}):
         with net.shell(**environ):
             await vcs.query("git.example/lib", "main")
