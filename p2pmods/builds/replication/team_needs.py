@@ -162,6 +162,10 @@ class TeamNeeds:
         theirs = (entry.needs for owner, entry in record.entries.items() if owner.team == self.key)
         return {need for need in record.needs if need.name in announced}.union(*theirs)
 
+    def dropped_in(self, record: NeedsRecord) -> set[str]:
+        """Return the names of the files that this machine has announced to the team, and has released since."""
+        return {need.name for need in record.announced.get(self.key, AnnouncedFiles()).dropped}
+
 
 def needs_to_pass_on(
     record: NeedsRecord, team: str, members: Mapping[str, Catalog], vanished: Collection[str]

@@ -156,6 +156,27 @@ async def test_missing_project_is_protected_in_the_team_for_30_days(world, clust
     await wait_until(lambda: protected(ann) == protected(bob) == protected(cy) == set())
 
 
+async def test_leaving_warns_of_a_vanished_version_until_its_missing_project_is_removed(world, cluster, days):
+    async def only_here():
+        return (await ann.control("GET", f"last-copies?team={TEAM.name}"))["versions"]
+
+    world.publish()
+    ann = await start(cluster, "ann")
+    files = project_files(world, WIDGET)
+    shop = write_files(world.directory / "shop", files)
+    await ann.control("POST", "sessions", {"go_sum": files["go.sum"], "project": str(shop)})
+    await ann.file(WIDGET, "zip")
+    await wait_until(lambda: offered(ann) == {WIDGET})
+    ann.node.store.vanished.add([f"{WIDGET}.zip"])
+    shop.rename(world.directory / "moved")
+    await wait_summary(ann, lambda summary: summary["missing"]["count"])
+    days.append(31)
+    await wait_until(lambda: protected(ann) == offered(ann) == set())
+    assert await only_here() == [str(WIDGET)]
+    await ann.control("POST", "projects", {"action": "remove", "project": str(shop)})
+    assert await only_here() == []
+
+
 async def test_live_project_gets_space_before_that_of_an_absent_member(world, cluster, days, monkeypatch):
     monkeypatch.setattr(build_replication, "_disk_budget", lambda _context: 300_000)
     ann = await start(cluster, "ann")

@@ -60,6 +60,8 @@ class KnownTeam(Protocol):
 
     def announced(self) -> set[str]: ...
 
+    def dropped_in(self, record: NeedsRecord) -> set[str]: ...
+
     def copied_for_teammates(self) -> set[str]: ...
 
     def claimed_vanished(self, *, only_reported: bool) -> set[str]: ...
@@ -220,15 +222,18 @@ class LastCopies:
     ) -> list[Need]:
         """Return the needed zips that may be lost with this machine, or only those that a `team` knows of.
 
-        The paths for which `is_shared` is true count for that team even if nothing was announced.
+        The paths for which `is_shared` is true count for that team even if nothing was announced. So do the
+        files that the team heard of before their project went missing for a month.
 
         A running node counts only the members that are online, because the others may have gone for good.
         """
         record = self.record()
         needs = self.needed_until_removed()
         if team is not None:
-            shared = frozenset(need for need in needs if is_shared(need.path))
-            needs = shared.union(*(known.needs_in(record) for known in self.teams() if known.name == team))
+            teams = [known for known in self.teams() if known.name == team]
+            dropped = {name for known in teams for name in known.dropped_in(record)}
+            own = frozenset(need for need in needs if is_shared(need.path) or need.name in dropped)
+            needs = own.union(*(known.needs_in(record) for known in teams))
         zips = self.irreplaceable(need for need in needs if need.is_zip)
         holders = self.other_holders(zips, only_online=True)
         alone = {need._replace(size=file.size) for need, file in zips.items() if not holders[need]}
