@@ -108,9 +108,13 @@ class CommitReader:
         output = await self._git("diff-tree", "-r", "-z", base or _EMPTY_TREES.get(len(commit), ""), commit, "--")
         return await trio.to_thread.run_sync(_parse_changes, output)
 
-    async def blob_sizes(self, blobs: Iterable[str]) -> dict[str, int]:
-        """Return the sizes of those `blobs` that the repository has."""
-        request = "".join(f"{blob}\n" for blob in await self.present_blobs(blobs)).encode()
+    async def blob_sizes(self, blobs: Sequence[str]) -> dict[str, int]:
+        """Return the sizes of those `blobs` that the repository has.
+
+        Their order stays, because Git reads neighboring files much faster than scattered ones.
+        """
+        present = await self.present_blobs(blobs)
+        request = "".join(f"{blob}\n" for blob in blobs if blob in present).encode()
         output = await self._git("cat-file", "--batch-check", "--buffer", stdin=request) if request else b""
         rows = map(str.split, os.fsdecode(output).splitlines())
         return {row[0]: int(row[-1]) for row in rows if row[-1].isdecimal()}

@@ -70,6 +70,8 @@ class Reason(StrEnum):
 
 
 class Verdict(NamedTuple):
+    """Whether background work may send a path, and why."""
+
     may_send: bool
     reason: Reason
 
