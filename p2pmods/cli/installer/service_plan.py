@@ -7,6 +7,7 @@ import re
 import sys
 from dataclasses import dataclass, replace
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError, printable
@@ -29,11 +30,11 @@ from p2pmods.cli.installer.service.settings import (
 )
 from p2pmods.cli.installer.service.systemd_unit_lookup import unit_of
 from p2pmods.cli.terminal.output import first_few
+from p2pmods.store.datadir.identity_file import saved_node_id
 from p2pmods.store.datadir.node_leases import is_leased
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
-    from pathlib import Path
 
     from p2pmods.cli.installer.rollback import Rollback
     from p2pmods.config import Config
@@ -106,7 +107,11 @@ def plan_saved_service(data: Path) -> ServicePlan:
     """Plan the service that was saved for `data`. Without one, any running node will do. Raises UserError."""
     node = lifecycle.wait_and_find_node(data)
     saved = settings_for(data)
-    settings, config = (saved, load_service_settings(saved)) if saved else _shell_settings({}, data, may_be_job=True)
+    migrated = None if saved else _service_of_former_home(data)
+    if saved is None:
+        settings, config = _shell_settings({}, data, migrated, may_be_job=True)
+    else:
+        settings, config = saved, load_service_settings(saved)
     manager = manager_of(saved)
     if node is not None:
         lifecycle.check_lasting(node, data)
@@ -114,7 +119,7 @@ def plan_saved_service(data: Path) -> ServicePlan:
             return ServicePlan(settings, config, [])
     if saved is None and (unit := unit_of(data)) is not None:  # A second node would keep that one from starting.
         raise UserError(f"cannot start the node: {unit.name} runs it", hint=f"run `{unit.command('start')}`")
-    if saved is None and (other := saved_settings()) is not None:
+    if saved is None and migrated is None and (other := saved_settings()) is not None:
         raise UserError(
             f"cannot start a second node in the background: the service uses {other.data}",
             hint=f"run this node in the foreground with `{suggest('up')}`",
@@ -122,6 +127,16 @@ def plan_saved_service(data: Path) -> ServicePlan:
     if saved is None or not (manager.installed() or manager.is_available()):
         settings = replace(settings, is_background=True)
     return _compare(settings, config, adds_socket=False)
+
+
+def _service_of_former_home(data: Path) -> ServiceSettings | None:
+    """Return the saved service if its data directory has moved to `data`, along with the home directory."""
+    service = saved_settings()
+    if service is None or os.path.lexists(service.data) or not data.is_relative_to(Path.home()):
+        return None
+    in_home = data.relative_to(Path.home()).parts
+    is_same_place = service.data.parts[-len(in_home) :] == in_home
+    return service if is_same_place and saved_node_id(data) else None
 
 
 def _compare(

@@ -133,6 +133,20 @@ async def test_start_needs_no_service_and_leaves_go_alone(ann: Machine) -> None:
     assert (other.status, "second node" in other.err) == (1, True)
 
 
+@pytest.mark.parametrize("is_migrated", [True, False])
+async def test_start_takes_over_the_service_of_a_migrated_home_directory_only(
+    ann: Machine, is_migrated: bool
+) -> None:
+    await succeed(ann, "start")
+    await succeed(ann, "stop")
+    [file] = ann.home.rglob("service.json")
+    service = json.loads(file.read_text())
+    former = ann.home / "former" / ann.data.name if is_migrated else ann.home / "unmounted/cache"
+    file.write_text(json.dumps(service | {"flags": {"data": str(former)}}))
+    assert (await ann.run("start")).status == (0 if is_migrated else 1)
+    assert json.loads(file.read_text())["flags"]["data"] == str(ann.data if is_migrated else former)
+
+
 @pytest.mark.parametrize("command", [TEAM, ("init",)])
 async def test_on_restores_exactly_what_off_removed(ann: Machine, command: tuple[str, ...]) -> None:
     original = read_env_file(ann.goenv)
