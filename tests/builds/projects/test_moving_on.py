@@ -128,6 +128,18 @@ def test_the_30_days_start_when_the_directory_disappears_and_survive_restarts(de
     assert desk.warned() == set()
 
 
+@pytest.mark.parametrize("is_forgotten", [False, True])
+def test_a_build_with_a_future_date_does_not_prolong_the_30_days(desk, is_forgotten):
+    desk.now += 400 * DAY
+    app = desk.build("app")
+    if is_forgotten:
+        desk.start(max_projects=1)
+        desk.build("other")
+    desk.protected(-400)
+    shutil.rmtree(app)
+    assert ["app" in desk.protected(days) for days in (0, 29, 2)] == [True, True, False]
+
+
 def test_directory_that_returns_gets_30_new_days_when_it_disappears_again(desk):
     app = desk.build("app")
     trash = app.rename(desk.home / "trash")

@@ -44,6 +44,10 @@ class _Absence(NamedTuple):
     missing_since: float
     is_deleted: bool
 
+    def last_use(self, recorded: float) -> float:
+        """A use after the disappearance has the date of a wrong clock, and would keep the month from ending."""
+        return min(recorded, self.missing_since) if self.missing_since else recorded
+
 
 class CheckoutWatch:
     """Looks for the directories of the projects. Thread-safe."""
@@ -67,7 +71,8 @@ class CheckoutWatch:
                 return
             old = unlisted[name]
             absence = self._absence(name, old, mounts)
-            new = old._replace(missing_since=absence.missing_since, is_deleted=absence.is_deleted)
+            at = absence.last_use(old.at)
+            new = old._replace(at=at, missing_since=absence.missing_since, is_deleted=absence.is_deleted)
             if new != old:
                 changes[old] = new
 
@@ -104,7 +109,8 @@ class CheckoutWatch:
         absence = self._absence(project.directory, project, mounts)
         if absence == (project.missing_since, project.is_deleted):
             return project
-        return replace(project, missing_since=absence.missing_since, is_deleted=absence.is_deleted)
+        at = absence.last_use(project.at)
+        return replace(project, at=at, missing_since=absence.missing_since, is_deleted=absence.is_deleted)
 
     def _absence(self, directory: str, project: KnownProject | Whereabouts, mounts: Mounts) -> _Absence:
         # A `directory` behind a symbolic link outlives its real path if the link's target is moved.
