@@ -10,6 +10,7 @@ import trio
 from simulations.go_settings.comparison import compare
 from simulations.go_settings.first_day import generate_day, play_day
 from simulations.go_settings.histories import generate
+from simulations.go_settings.new_owners import generate_plan, play_plan
 
 
 def minimize(history: list[str], fault: str) -> list[str]:
@@ -26,6 +27,7 @@ def main() -> int:
     parser.add_argument("cases", nargs="+", metavar="CASE", help="a seed, or steps separated by semicolons")
     parser.add_argument("--minimize", action="store_true", help="shorten each history that fails")
     parser.add_argument("--first-day", action="store_true", help="play a team's first day for each seed")
+    parser.add_argument("--new-owners", action="store_true", help="name patterns in many files and commits")
     options = parser.parse_args()
     failed = 0
     for case in options.cases:
@@ -33,6 +35,9 @@ def main() -> int:
         if options.first_day:
             day = generate_day(int(case))
             verdict, description = trio.run(play_day, day), str(day)
+        elif options.new_owners:
+            plan = generate_plan(int(case))
+            verdict, description = trio.run(play_plan, plan), str(plan)
         else:
             history = generate(int(case)) if case.isdigit() else [step.strip() for step in case.split(";")]
             verdict, description = trio.run(compare, history), "; ".join(history)

@@ -10,6 +10,7 @@
 | `tool` | Makes `go` clone a private module that the project does not import |
 | `fill` | Fills Go's module cache from another shell, which exports all of the history's settings |
 | `build` | Runs `go build` without the Makefile, slowly enough for the node to notice |
+| `generate` | Builds one public package with `-mod=mod`, as a `go:generate` line does |
 | Any other | Runs one of `COMMANDS` in `laptop.py` |
 
 In a value, CURRENT stands for `$(go env GOPROXY)`, OWNER for the prefix of the private modules, and other capitals
@@ -37,6 +38,7 @@ _EPISODES: Final = (
     ("make-add",),
     ("make-get",),
     ("run",),
+    ("generate",),
     ("fetch +public opened +private",),
     ("fetch opened", "pull public", "make-download"),
     ("fetch public private",),
@@ -67,8 +69,14 @@ def generate(seed: int) -> list[str]:
     later = [step for episode in rng.sample(_EPISODES, rng.randint(1, 3)) for step in episode]
     if any(step.startswith("hidden") for step in setup):  # These two commands declare that their settings are real.
         later = [f"make-{step}" if step in ("get", "add") else step for step in later]
+    if "vendored" in project and rng.random() < 0.5:
+        later.insert(0, "generate")
     clone = rng.choice(["clone public private", "clone public private opened"])
     last_fetch = "fetch +public public private opened" + (" +opened" if "opened" in clone else "")
+    if rng.random() < 0.25:  # The first private module arrives after the node has seen a download.
+        clone = clone.replace(" private", "")
+        setup = [step for step in setup if step != "fill"]
+        later.insert(0, "fetch +public private")
     history = [project, clone, *setup, *later]
     if "build" not in history:  # The node may miss a short build that downloads nothing.
         history.append("build")

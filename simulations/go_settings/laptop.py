@@ -129,6 +129,8 @@ class Laptop:
             settings = [other.split()[1] for place in PLACES for other in history if other.startswith(f"{place} ")]
             exports = "".join(f'export "{self._expand(setting)}"; ' for setting in settings)
             await self.shell(f"{exports}go mod download")
+        elif verb == "generate":
+            await self.shell(f"go build -mod=mod {self._project.first('public').path}")
         elif verb == "build":
             await self._build_slowly()
         else:
@@ -161,6 +163,7 @@ class Laptop:
         }
         paths = {module.path for module in self._project.published}
         go_mod = (self.directory / "go.mod").read_text() if is_cloned else ""
+        makefile = (self.directory / "Makefile").read_text() if is_cloned else ""
         return Snapshot(
             shell,
             with_makefile,
@@ -169,6 +172,7 @@ class Laptop:
             cached=frozenset(str(file.relative_to(downloads)) for file in downloads.rglob("*.zip")),
             cloned=frozenset(path for path in paths if any(url.endswith(path.removesuffix(".git")) for url in urls)),
             required=frozenset(paths.intersection(go_mod.split())),
+            makefile=makefile,
         )
 
     def _reaches_node(self, goproxy: str) -> bool:

@@ -76,8 +76,8 @@ class Project:
         """Commit as a teammate would. KIND imports a new module, and +KIND upgrades the first one of that kind."""
         for change in changes:
             if change.startswith("+"):
-                old = next(module for module in self.required if f"/{change[1:]}" in module.path)
-                new = self._publish(ModuleVersion(old.path, f"v1.{len(self.published)}.0"))
+                old = self.first(change[1:])
+                new = self.publish(ModuleVersion(old.path, f"v1.{len(self.published)}.0"))
                 self.required[self.required.index(old)] = new
             else:
                 self.required.append(self.publish_new(change))
@@ -88,8 +88,11 @@ class Project:
             files |= self._vendor()
         self._servers.git.commit(self.directory.name, files)
 
+    def first(self, kind: str) -> ModuleVersion:
+        return next(module for module in self.required if f"/{kind}" in module.path)
+
     def publish_new(self, kind: str) -> ModuleVersion:
-        return self._publish(ModuleVersion(self.layout.path(kind, len(self.published)), "v1.0.0"))
+        return self.publish(ModuleVersion(self.layout.path(kind, len(self.published)), "v1.0.0"))
 
     def importing(self, modules: Iterable[ModuleVersion]) -> dict[str, str]:
         """Return the files of a main module that imports `modules`."""
@@ -102,7 +105,7 @@ class Project:
             "app.go": "package app\n" + "".join(f'import _ "{module.path}"\n' for module in modules),
         }
 
-    def _publish(self, module: ModuleVersion) -> ModuleVersion:
+    def publish(self, module: ModuleVersion) -> ModuleVersion:
         self._servers.publish(module, self._sources(module) | {"go.mod": f"module {module.path}\n\ngo 1.21\n"})
         self.published.append(module)
         return module

@@ -10,6 +10,7 @@ import pytest
 from simulations.go_settings.comparison import Verdict, compare
 from simulations.go_settings.first_day import generate_day, play_day
 from simulations.go_settings.histories import generate
+from simulations.go_settings.new_owners import Owner, Place, Plan, generate_plan, play_plan
 from tests.seeds import seeds
 
 pytestmark = [
@@ -43,7 +44,7 @@ async def test_the_proxy_before_the_node_keeps_private_paths_from_the_others() -
     ("project", "setup"),
     [
         (f"host=github remote=scp {LICENSES}", PROXY),
-        ("", PROXY.replace("hidden", "nested")),
+        pytest.param("", PROXY.replace("hidden", "nested"), marks=pytest.mark.long),
         pytest.param("", "makefile GOPRIVATE=*.corp.example", marks=pytest.mark.long),
         pytest.param(f"owned_path {LICENSES}", PROXY, marks=pytest.mark.long),
         pytest.param("host=github remote=https-user", PROXY, marks=pytest.mark.long),
@@ -65,7 +66,9 @@ async def test_one_clue_protects_the_private_modules_and_leaves_the_others(proje
 async def test_confirmed_settings_release_the_public_modules(project: str, command: str) -> None:
     later = ["merge", command, "pull +opened opened public private"]
     verdict = await play_warm(project, "hidden GOPRIVATE=OWNER/private*", *later)
-    assert {"git.corp.example/opened3.git@v1.5.0", "git.open.example/public7.git@v1.0.0"} <= verdict.prefetched
+    assert "git.corp.example/opened3.git@v1.5.0" in verdict.prefetched
+    if (project, command) != ("vendored", "make-download"):  # A download confirms no vendored path.
+        assert "git.open.example/public7.git@v1.0.0" in verdict.prefetched
     assert not verdict.unavoidable
 
 
@@ -75,6 +78,37 @@ async def test_a_download_without_the_patterns_releases_no_private_module(setup:
     start = ["project owned_path", "clone public private", *setup.split("; "), "fill", "on"]
     verdict = await compare([*start, "pull public", "build", "fetch public private"])
     assert verdict == Verdict(prefetched={"git.open.example/public3.git@v1.0.0"})
+
+
+@pytest.mark.long
+async def test_an_earlier_download_does_not_release_the_first_private_module() -> None:
+    start = ["project owned_path", "clone public", "hidden GOPRIVATE=OWNER", "on", "build"]
+    verdict = await compare([*start, "fetch public private"])
+    assert verdict == Verdict(prefetched={"git.open.example/public1.git@v1.0.0"})
+
+
+async def test_a_download_in_a_vendored_project_releases_only_that_module() -> None:
+    start = ["project vendored", "clone public private", "hidden GOPRIVATE=OWNER", "on", "build"]
+    verdict = await compare([*start, "generate", "pull +public"])
+    assert verdict == Verdict(prefetched={"git.open.example/public0.git@v1.2.0"})
+
+
+@pytest.mark.long
+async def test_common_files_protect_a_new_owner_beside_a_readme_that_names_none() -> None:
+    owners = [
+        Owner(Place.UPSTREAM, "Makefile"),
+        Owner(Place.PULLED, "Containerfile"),
+        Owner(Place.PULLED, "Jenkinsfile"),
+        Owner(Place.PULLED, "scripts/env.sh", "nested braces"),
+        Owner(Place.IGNORED, ".envrc"),
+    ]
+    assert (await play_plan(Plan(owners))).faults == {}
+
+
+@pytest.mark.first_variant
+@pytest.mark.parametrize("seed", seeds(8))
+async def test_any_file_of_any_commit_protects_a_new_owner_and_leaves_the_others(seed: int) -> None:
+    assert (await play_plan(generate_plan(seed))).faults == {}
 
 
 @pytest.mark.long
