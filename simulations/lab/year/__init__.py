@@ -2,5 +2,5 @@
 
 Start with `runner.py`. `history.py` generates the events, `team.py` plays them on the machines of `day`, and
 `oracle.py` judges the result. `origins.py` has the modules and their servers, and `disks.py` the data directories.
-`clocks.py` moves the time, which `shifted_time.py` shows to the nodes.
+`homes.py` moves directories. `clocks.py` moves the time, which `shifted_time.py` shows to the nodes.
 """

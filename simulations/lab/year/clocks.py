@@ -50,6 +50,10 @@ class Clocks:
         self._is_on_laptop: dict[str, bool] = {}
         self._working_pid = upstream_pid
 
+    def follow(self, laptop: Workstation) -> None:
+        """Keep moving the clock of a laptop whose home directory has been copied."""
+        self._offsets[laptop] = shifted_time.map_offsets(str(laptop.directory))
+
     def shift_date(self, laptop: Workstation, days: int) -> None:
         self._offsets[laptop][DATE] += days * DAY
 

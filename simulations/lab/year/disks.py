@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Iterator, Mapping
 
+    from simulations.lab.workstation import Workstation
+
 _NO_COPIES: Final = frozenset(
     {"tmp", "quarantine", "evidence", "clones", "home"}
 )  # A node serves nothing from these.
@@ -78,19 +80,25 @@ def damage(file: Path, rng: random.Random) -> str:
 
 
 @contextmanager
-def small_disk(data: Path) -> Iterator[None]:
+def small_disk(laptop: Workstation) -> Iterator[None]:
     """Give a new data directory a small file system of its own. Its files stay afterward, for `--keep`."""
-    data.mkdir(parents=True)
-    saved = data.with_name("saved")
-    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={SMALL_DISK_SIZE},mode=700", "lab", data], check=True)
+    laptop.data.mkdir(parents=True)
+    options = f"size={SMALL_DISK_SIZE},mode=700"
+    subprocess.run(["mount", "-t", "tmpfs", "-o", options, "lab", laptop.data], check=True)
     try:
-        (data / "config.toml").write_text(f'disk_limit = "{AMPLE_LIMIT}"\n')
+        (laptop.data / "config.toml").write_text(f'disk_limit = "{AMPLE_LIMIT}"\n')
         yield
+        saved = laptop.data.with_name("saved")
         with suppress(shutil.Error):  # The node may still be changing them.
-            shutil.copytree(data, saved, ignore=shutil.ignore_patterns(_FILLER))
+            shutil.copytree(laptop.data, saved, ignore=shutil.ignore_patterns(_FILLER))
     finally:
-        subprocess.run(["umount", "--lazy", data], check=True)
-    saved.replace(data)
+        subprocess.run(["umount", "--lazy", laptop.data], check=True)
+    saved.replace(laptop.data)
+
+
+def move_small_disk(old: Path, new: Path) -> None:
+    subprocess.run(["mount", "--bind", old, new], check=True)
+    subprocess.run(["umount", "--lazy", old], check=True)
 
 
 def fill(data: Path) -> None:

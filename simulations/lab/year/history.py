@@ -22,6 +22,11 @@ class Kind(StrEnum):
     ADD_WORKTREE = "tries new dependencies in a worktree"
     CLONE = "tries new dependencies in a clone"
     DELETE_CHECKOUT = "deletes a checkout"
+    RENAME_CHECKOUT = "renames a checkout"
+    MOVE_PROJECTS = "moves the directory of all projects"
+    MIGRATE = "is migrated to a laptop with another home directory"
+    RESUME = "builds the moved projects again"
+    CONSIDER_LEAVING = "reads the warnings of `uninstall` and `team leave` while offline"
     ADD_PROJECT = "runs `p2pmods projects add`"
     REMOVE_PROJECT = "runs `p2pmods projects remove`"
     REPLACE_VANISHED = "replaces the vanished dependencies"
@@ -70,11 +75,15 @@ class _Card:
 
 @dataclass(frozen=True, slots=True)
 class _Experiment:
-    """The life of an additional checkout: the events of its first day, and those that follow some `days` later."""
+    """The life of an additional checkout: the events of its first day, and those that follow some `days` later.
+
+    The events of the `epilogue` come up to 60 days after those.
+    """
 
     start: tuple[Kind, ...]
     end: tuple[Kind, ...]
     days: range = range(45)
+    epilogue: tuple[Kind, ...] = ()
 
 
 _EXPERIMENTS: Final = (
@@ -84,14 +93,24 @@ _EXPERIMENTS: Final = (
     _Experiment((Kind.CLONE,), (Kind.REMOVE_PROJECT,)),
     _Experiment((Kind.CLONE, Kind.ADD_PROJECT), (Kind.DELETE_CHECKOUT,)),
     _Experiment((Kind.CLONE, Kind.DROP_PUBLIC), (Kind.REPLACE_VANISHED,), range(21, 45)),
+    _Experiment(
+        (Kind.CLONE, Kind.DROP_PUBLIC),
+        (Kind.RENAME_CHECKOUT, Kind.CONSIDER_LEAVING),
+        range(31, 70),
+        (Kind.CONSIDER_LEAVING, Kind.REMOVE_PROJECT, Kind.CONSIDER_LEAVING),
+    ),
 )
+_LATER_DAYS: Final = range(1, 61)  # Half of them are within the 30 days that a missing directory gets.
+_MOVES: Final = (Kind.MOVE_PROJECTS, Kind.MIGRATE)
+# An older version removes a deleted worktree's repository too, and gives a missing directory no time.
+_ONLY_UPGRADED: Final = (Kind.REMOVE_PROJECT, Kind.RENAME_CHECKOUT, Kind.CONSIDER_LEAVING, *_MOVES)
 _LAST_EXPERIMENT_DAY: Final = 150  # Full disks and new members should still follow.
 _WORK: Final = (Kind.START_PROJECT, Kind.UPGRADE_PROJECT, Kind.PUBLISH)
 _AT_ORIGINS: Final = (Kind.DELETE_TAG, Kind.DELETE_REPOSITORY, Kind.DROP_PUBLIC)
 SHORTAGES: Final = (Kind.LIMIT_DISK, Kind.FILL_DISK)
 _ON_ONE_OR_ALL: Final = (Kind.CLEAN_GO, Kind.CLEAN_NODE, Kind.LIMIT_DISK, Kind.DAMAGE, Kind.JUMP_AHEAD)
 _DECK: Final = (
-    *map(_Card, (*_WORK, *_WORK, *_AT_ORIGINS, *_ON_ONE_OR_ALL)),
+    *map(_Card, (*_WORK, *_WORK, *_AT_ORIGINS, *_ON_ONE_OR_ALL, *_MOVES)),
     *map(_Card, (Kind.LEAVE, Kind.LEAVE, Kind.FILL_DISK, Kind.DROP_PUBLIC)),
     *(_Card(kind, is_for_all=True) for kind in _ON_ONE_OR_ALL),
     *(_Card(Kind.RETIRE) for _ in FOUNDERS),
@@ -156,6 +175,8 @@ class _Generator:
                 self._events.append(Event(self._day, kind, () if kind in _AT_ORIGINS else laptops, project))
             last_day = self._day + self._rng.choice(experiment.days)
             self._unfinished += [Event(last_day, kind, laptops, project) for kind in experiment.end]
+            last_day += self._rng.choice(_LATER_DAYS)
+            self._unfinished += [Event(last_day, kind, laptops, project) for kind in experiment.epilogue]
 
     def _finish_experiments(self) -> None:
         for event in list(self._unfinished):
@@ -171,9 +192,9 @@ class _Generator:
         awaited = {name: ending.kind for ending in self._endings for name in ending.laptops}
         online = [name for name in self._members if awaited.get(name) is not Kind.RETURN]
         with_room = [name for name in online if name not in awaited]
-        if kind in (*_WORK, *SHORTAGES, Kind.LEAVE, Kind.DELETE_CHECKOUT, Kind.REPLACE_VANISHED):
+        if kind in (*_WORK, *SHORTAGES, Kind.LEAVE, Kind.DELETE_CHECKOUT, Kind.REPLACE_VANISHED, Kind.RESUME):
             return with_room
-        if kind is Kind.REMOVE_PROJECT:  # An older version removes a deleted worktree's repository too.
+        if kind in _ONLY_UPGRADED:
             return [name for name in with_room if name not in self._older]
         if kind is Kind.UPGRADE_NODE:
             return [name for name in with_room if name in self._older]
@@ -188,6 +209,9 @@ class _Generator:
         if card.kind is Kind.RETIRE:
             self._replace(laptops[0])
             return
+        if card.kind in _MOVES:
+            self._move(card.kind, candidates)
+            return
         self._add(card.kind, *(() if card.kind in _AT_ORIGINS else laptops))
         if card.kind is Kind.LEAVE:
             self._endings.append(Event(self._day + self._rng.randint(31, 80), Kind.RETURN, laptops))
@@ -200,6 +224,16 @@ class _Generator:
             if self._candidates(meanwhile):
                 self._play(_Card(meanwhile))
             self._add(Kind.JUMP_BACK, *laptops)
+
+    def _move(self, kind: Kind, candidates: list[str]) -> None:
+        """Move the projects of a laptop, preferably one that has had some for a while."""
+        authors = {event.laptops[0] for event in self._events if event.kind is Kind.START_PROJECT}
+        name = self._rng.choice([name for name in candidates if name in authors] or candidates)
+        if name not in authors:
+            self._add(Kind.START_PROJECT, name)
+        self._add(kind, name)
+        self._add(Kind.CONSIDER_LEAVING, name)
+        self._unfinished.append(Event(self._day + self._rng.choice(_LATER_DAYS), Kind.RESUME, (name,)))
 
     def _replace(self, old: str) -> None:
         """Replace a laptop. It may be gone before the new one arrives, if another member can invite that."""

@@ -1,10 +1,13 @@
 """Decides from the history, and from the hashes of the files on the disks, whether the nodes kept their promises.
 
-It uses no code of p2pmods, and no output except the warnings that it judges. A project *ends* when its owner removes
-it, or when the owner is online, its directory is gone and it has rested for 30 days, unless it was added by hand. A
-version is *protected* if it was published, or if a project that has not ended needed it when it was last seen and it
-is private or the proxy has dropped it. It is *released* if no such project needs it, and the whole team has had the
-chance to hear that from the owners. The promises are:
+It uses no code of p2pmods, and no output except the warnings that it judges. A project is one directory on one
+laptop. It is *missing* from the day on which that directory is deleted, moved or left behind by a migration. It
+*ends* when its owner removes it, or when the owner is online and it has been missing for 30 days, unless it was added
+by hand.
+
+A version is *protected* if it was published, or if a project that has not ended needed it when it was last seen and
+it is private or the proxy has dropped it. It is *released* if no such project needs it, and the whole team has had
+the chance to hear that from the owners. The promises are:
 
 1. No node deletes the last copy of a protected file.
 2. A node with room deletes no protected file at all, unless the user runs `p2pmods clean` or leaves the team.
@@ -12,13 +15,17 @@ chance to hear that from the owners. The promises are:
 4. No member, new or old, is sent a released file.
 5. A node exceeds its disk limit only with zips that are neither released nor on the proxy.
 6. No node warns that a released version has vanished.
+7. Until a missing project ends, `status` names it if it alone protects a version. It names no other missing project.
+8. `uninstall` and `team leave` name the last copies that the laptop's projects need, even those of a project that has
+   been missing for longer. They stop when the user removes the project.
+9. A node does not download again what `p2pmods clean` has just deleted.
 
 A file is *excused* if the history destroyed its last copy. The third promise keeps that from hiding a node's failure.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
@@ -26,9 +33,12 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
 
 NOTICE_DAYS: Final = 21  # For what a node checks about once in two weeks: damaged files and dropped versions.
-REST_DAYS: Final = 30
+REST_DAYS: Final = 30  # A member announces a use for this long.
+MISSING_DAYS: Final = 30
+IMPLAUSIBLE_DAYS: Final = 180  # If a clock jumps by more, the days of a missing project start again.
+CATALOG_DAYS: Final = 30  # Teammates accept a member's last announcement for this long.
 
-Checkout = tuple[str, str]  # The names of a project and of its laptop.
+Checkout = tuple[str, str]  # A project's directory, and the name of its laptop.
 
 
 class Origin(StrEnum):
@@ -64,8 +74,8 @@ class Member:
     """What is known about one laptop. `damaged` has the day on which each file was damaged, until it is repaired.
 
     An older version of p2pmods makes only the first three promises. The oldest is a 30-day cache that only copies the
-    files of a new build, so what it deletes is part of the history. After its clock has jumped, it `ignores_news`,
-    because it prefers the announcements with the wrong date.
+    files of a new build, so what it deletes is part of the history. After its clock has jumped along with a
+    teammate's, it `ignores_news`, because it prefers the announcements with the wrong date.
     """
 
     is_older: bool = False
@@ -77,6 +87,7 @@ class Member:
     limit: int | None = None  # in bytes, while it is small
     copies: set[File] = field(default_factory=set)
     damaged: dict[File, int] = field(default_factory=dict)
+    freed: set[File] = field(default_factory=set)  # by `p2pmods clean`, in this step
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +97,15 @@ class _Change:
     owner: str | None  # None if its node has forgotten the project
     versions: frozenset[Version]
     day: int
+    was_missing: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class _Catalog:
+    """The recent uses in the last announcement that a member's teammates can have heard, and the day of that."""
+
+    uses: frozenset[Version]
+    day: int
 
 
 def files_of(versions: Iterable[Version]) -> set[File]:
@@ -93,11 +113,12 @@ def files_of(versions: Iterable[Version]) -> set[File]:
 
 
 class Oracle:
-    """The history updates the attributes, and `observe`, `owed`, `excess` and `stale_warnings` apply the promises.
+    """The history updates the attributes. The methods from `observe` on apply the promises.
 
     `needs` has what each project needed when it was last seen on each laptop, by project and laptop. `gone` has the
-    day on which each version's origin stopped serving it. `evicted` has the files that nodes have deleted. `added`,
-    `deleted` and `ended` have the projects that were added by hand, that have no directory, and that have ended.
+    day on which each version's origin stopped serving it. `evicted` has the files that nodes have deleted. `added`
+    and `ended` have the projects that were added by hand, and that have ended. `missing` has the day on which each
+    project went missing.
     """
 
     def __init__(self) -> None:
@@ -106,7 +127,7 @@ class Oracle:
         self.versions: list[Version] = []
         self.needs: dict[Checkout, list[Version]] = {}
         self.added: set[Checkout] = set()
-        self.deleted: set[Checkout] = set()
+        self.missing: dict[Checkout, int] = {}
         self.ended: set[Checkout] = set()
         self.gone: dict[Version, int] = {}
         self.evicted: list[File] = []
@@ -116,7 +137,8 @@ class Oracle:
         self._blamed: set[File] = set()
         self._used: dict[Checkout, dict[Version, int]] = {}  # The dates are those of the laptop's clock.
         self._unheard: list[_Change] = []
-        self._was_unsendable: set[Version] = set()  # A copy that began before the laptops slept may end afterward.
+        self._catalogs: dict[str, _Catalog] = {}
+        self._expired: dict[Checkout, set[Version]] = {}  # what the ended projects protected, until they are removed
         self._unlisted: set[Checkout] = set()
 
     def use(self, checkout: Checkout, needs: list[Version]) -> None:
@@ -132,37 +154,84 @@ class Oracle:
         """Record that a member has downloaded a version outside any project."""
         self._used.setdefault(("", name), {})[version] = self.day + self.members[name].days_ahead
 
-    def end(self, checkout: Checkout, day: int) -> None:
-        """End a project's protection now. The nodes must let go of it from `day` on."""
+    def lose(self, checkout: Checkout) -> None:
+        """Record that a project's directory is gone."""
+        self.missing.setdefault(checkout, self.day)
+
+    def is_removable(self, checkout: Checkout) -> bool:
+        """Return whether a node must still know a project, because it has not ended or `uninstall` warns of it."""
+        return checkout not in self.ended or bool(self._stored_by(checkout[1], self._expired.get(checkout, ())))
+
+    def remove(self, checkout: Checkout) -> None:
+        """Record that the user has removed a project."""
+        self._expired.pop(checkout, None)
         if checkout not in self.ended:
-            self.ended.add(checkout)
-            owner = None if checkout in self._unlisted else checkout[1]
-            self._unheard.append(_Change(owner, frozenset(self.needs.pop(checkout)), day))
-            del self._used[checkout]
+            self._end(checkout, self.day)
 
-    def end_rested(self) -> None:
-        """End the deleted projects that have rested. A node cannot know that its clock is ahead.
+    def upgrade(self, name: str) -> None:
+        """Record that a member runs the new version, which may count the days of a missing project from today."""
+        member = self.members[name]
+        member.is_older = member.is_oldest = member.ignores_news = False
+        member.damaged = dict.fromkeys(member.damaged, self.day)
+        self.missing |= {checkout: self.day for checkout in self.missing if checkout[1] == name}
+        for index, change in enumerate(self._unheard):
+            if change.owner == name and change.was_missing:
+                self._unheard[index] = replace(change, day=self.day + MISSING_DAYS)
 
-        The oldest version stops listing every rested project, which ends nothing.
+    def end_missing(self) -> None:
+        """End the projects that have been missing for 30 days. A node cannot know that its clock is weeks ahead.
+
+        An older version counts from the last build. The oldest stops listing every project then, which ends nothing.
         """
         for checkout in self.needs.keys() - self.added:
             owner = self.members.get(checkout[1])
-            last_day = max(self._used[checkout].values()) + REST_DAYS
-            if owner is None or not owner.is_online or self.day + owner.days_ahead < last_day:
+            if owner is None or not owner.is_online:
                 continue
-            if owner.is_oldest:
+            date = self.day + owner.days_ahead
+            is_plausible = owner.is_older or owner.days_ahead <= IMPLAUSIBLE_DAYS
+            has_rested = date >= max(self._used[checkout].values()) + REST_DAYS
+            if owner.is_oldest and has_rested:
                 self._unlisted.add(checkout)
-            if checkout in self.deleted:
-                self.end(checkout, last_day)
+            if checkout not in self.missing:
+                continue
+            if not is_plausible:
+                self.missing[checkout] = self.day
+                continue
+            last_day = self.missing[checkout] + MISSING_DAYS
+            if owner.is_older and has_rested:
+                self._end(checkout, last_day, was_missing=True)
+            elif date >= last_day:
+                self._expired[checkout] = self._known_irreplaceable(self.needs[checkout])
+                self._end(checkout, last_day, was_missing=True)
+
+    def _end(self, checkout: Checkout, day: int, *, was_missing: bool = False) -> None:
+        """End a project's protection now. The nodes must let go of it from `day` on."""
+        self.ended.add(checkout)
+        owner = None if checkout in self._unlisted else checkout[1]
+        self._unheard.append(_Change(owner, frozenset(self.needs.pop(checkout)), day, was_missing))
+        del self._used[checkout]
 
     def has_news(self) -> bool:
-        """Return whether the whole team can now hear of a project that needs less."""
-        return any(map(self._can_be_heard, self._unheard))
+        """Return whether the team can now hear of a project that needs less, or of the end of a recent use."""
+        renewed = self._renewed_catalogs()
+        has_shorter_catalog = any(old.uses - renewed.get(name, old).uses for name, old in self._catalogs.items())
+        return has_shorter_catalog or any(map(self._can_be_heard, self._unheard))
 
     def spread_news(self) -> None:
         """Record that the nodes have had the time to tell each other."""
         self._unheard = [change for change in self._unheard if not self._can_be_heard(change)]
-        self._was_unsendable = self.unsendable()
+        self._catalogs |= self._renewed_catalogs()
+
+    def _renewed_catalogs(self) -> dict[str, _Catalog]:
+        """Return the catalog of each online member, unless the clocks disagree."""
+        if any(member.days_ahead for member in self.members.values()):
+            return {}
+        online = [name for name, member in self.members.items() if member.is_online]
+        return {name: _Catalog(self._recent_uses(name), self.day) for name in online}
+
+    def _recent_uses(self, name: str) -> frozenset[Version]:
+        uses = (use for (_, owner), dates in self._used.items() if owner == name for use in dates.items())
+        return frozenset(version for version, date in uses if self.day <= date + REST_DAYS)
 
     def _can_be_heard(self, change: _Change) -> bool:
         """To a member that has missed the change, the project may still be that of an absent owner."""
@@ -175,10 +244,15 @@ class Oracle:
     def unsendable(self) -> set[Version]:
         """Return the released versions, except those that a team shares because a command has used them lately.
 
-        A use is announced for 30 days, and the announcement of a member that then leaves lasts as long again.
+        A use counts for 30 days. An announcement has no dates of uses, so it counts until it is replaced or expires.
         """
-        uses = (use for dates in self._used.values() for use in dates.items())
-        return self.released() - {version for version, date in uses if self.day <= date + 2 * REST_DAYS}
+        owners = {owner for _, owner in self._used}
+        announced = (it.uses for it in self._catalogs.values() if self.day <= it.day + CATALOG_DAYS)
+        return self.released().difference(*map(self._recent_uses, owners), *announced)
+
+    def withdraw_catalog(self, name: str) -> None:
+        """Record that the team has heard that a member has left or was removed."""
+        self._catalogs.pop(name, None)
 
     def wanted(self) -> set[Version]:
         """Return the versions that a newcomer must get."""
@@ -212,7 +286,7 @@ class Oracle:
     def observe(self, hashes: Mapping[str, Collection[str]], cleaned: Collection[str] = ()) -> list[str]:
         """Record the hashes on each member's disk, and return the forbidden changes since the last call."""
         known, protected = files_of(self.versions), files_of(self.protected())
-        unsendable = files_of(self.unsendable() & self._was_unsendable)
+        unsendable = files_of(self.unsendable())
         deleted = []
         faults = []
         for name, member in self.members.items():
@@ -220,6 +294,9 @@ class Oracle:
             deleted += [(name, file) for file in sorted(member.copies - copies)]
             received = copies.difference(member.copies, member.damaged)
             faults += [f"{name} received {file.name}, which nobody needs" for file in sorted(received & unsendable)]
+            faults += [
+                f"{name} downloaded {file.name} again after `clean`" for file in sorted(received & member.freed)
+            ]
             member.copies = copies
             for file in copies.intersection(member.damaged):
                 del member.damaged[file]
@@ -271,6 +348,44 @@ class Oracle:
         """Record the versions that a member calls vanished, and return a fault for each that is released."""
         self.warned.update(warnings)
         return {f"{name} still warns about {version}" for version in self.released() if str(version) in warnings}
+
+    def misnamed_projects(self, name: str, named: Collection[str], listed: Collection[str] = ()) -> set[str]:
+        """Return a fault for each missing project that a member's status wrongly has or lacks in `named`.
+
+        It may name one, and refer to a command that has `listed` the others.
+        """
+        faults = set()
+        for checkout in self.missing:
+            directory, owner = checkout
+            if owner != name:
+                continue
+            needs = set(self.needs.get(checkout, ()))
+            others = {it: versions for it, versions in self.needs.items() if it != checkout}
+            existing = [versions for it, versions in others.items() if it[1] == name and it not in self.missing]
+            in_doubt = [change.versions for change in self._unheard]
+            alone = self._known_irreplaceable(needs).difference(*others.values(), *in_doubt)
+            if directory not in (*named, *listed) and self._stored_by(name, alone):
+                faults.add(f"{name}'s status does not name the missing {directory}")
+            if directory in named and not self.protected().intersection(needs).difference(*existing):
+                faults.add(f"{name}'s status names the missing {directory}, which protects nothing")
+        return faults
+
+    def misnamed_last_copies(self, name: str, named: Collection[str]) -> set[str]:
+        """Return a fault for each version that a member with no teammate in reach wrongly has or lacks in `named`."""
+        needed = {it for (_, owner), needs in self.needs.items() if owner == name for it in needs}
+        expired = {it for (_, owner), needs in self._expired.items() if owner == name for it in needs}
+        due = self._stored_by(name, self._known_irreplaceable(needed) | expired)
+        unneeded = self.unsendable().difference(*self._expired.values())
+        faults = {f"does not name the last copy of {it}" for it in due if str(it) not in named}
+        return faults | {f"names {it}, which nobody needs" for it in unneeded if str(it) in named}
+
+    def _known_irreplaceable(self, versions: Iterable[Version]) -> set[Version]:
+        """Return the private versions, and the dropped ones that nodes can have noticed."""
+        dropped = {it for it, day in self.gone.items() if it.origin is Origin.PUBLIC and self._is_noticed(day)}
+        return {it for it in versions if it.origin is Origin.PRIVATE or it in dropped}
+
+    def _stored_by(self, name: str, versions: Iterable[Version]) -> set[Version]:
+        return {version for version in versions if version.files <= self.members[name].copies}
 
     def _must_be_passed_on(self, version: Version) -> bool:
         """A dropped version counts once nodes can have noticed, and its go.mod only while its zip exists.

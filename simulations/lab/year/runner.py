@@ -1,8 +1,8 @@
 """Runs one year for each seed, and reports the results.
 
 A step is an event, or the days before it. After each step, the nodes work until they owe each other nothing, and
-the oracle looks at their disks meanwhile. Limits and warnings are checked whenever days have passed, because a node
-spares the files of the last hour. At the end, a newcomer joins and builds everything.
+the oracle looks at their disks meanwhile. Limits and warnings are checked whenever days have passed or a directory
+has gone, because a node spares the files of the last hour. At the end, a newcomer joins and builds everything.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from simulations.lab.year.history import (
     Kind,
     random_history,
 )
-from simulations.lab.year.oracle import NOTICE_DAYS, REST_DAYS, File, Oracle, Origin
+from simulations.lab.year.oracle import MISSING_DAYS, NOTICE_DAYS, File, Oracle, Origin
 from simulations.lab.year.origins import write_public_modules
 from simulations.lab.year.team import Step, Team
 
@@ -52,6 +52,7 @@ _EVICTION_TIME: Final = 70  # A step lasts this long while a disk is full, becau
 _NEWS_TIME: Final = 100  # For telling the team that a project needs less, or for sending a newcomer too much.
 _LETTING_GO_TIME: Final = 5 * 60  # For deleting a zip or ending a warning after that, besides one skipped hour.
 _OBSERVE_INTERVAL: Final = 25
+_DISAPPEARANCES: Final = (Kind.DELETE_CHECKOUT, Kind.RENAME_CHECKOUT, Kind.MOVE_PROJECTS, Kind.MIGRATE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +111,7 @@ def run_year(plan: Plan, base: Path, seed: int, events: Sequence[Event]) -> Year
         with ExitStack() as stack:
             site = stack.enter_context(open_site(directory, plan.modules, plan.programs, Conventions.of(seed), names))
             for name in {name for event in events if event.kind in SHORTAGES for name in event.laptops}:
-                stack.enter_context(small_disk(site.machines[name].data))
+                stack.enter_context(small_disk(site.machines[name]))
             _Run(plan, site, year).play(events)
     except InternalErrors as errors:  # They must not hide the other faults, or the other seeds.
         year.faults.append(str(errors))
@@ -137,7 +138,7 @@ class _Run:
         self._start = time.monotonic()
 
     def play(self, events: Sequence[Event]) -> None:
-        last_day = max(YEAR, events[-1].day + max(NOTICE_DAYS, REST_DAYS))
+        last_day = max(YEAR, events[-1].day + max(NOTICE_DAYS, MISSING_DAYS))
         is_complete = False
         with suppress(BenchFailed):  # The step has recorded it.
             with self._step("the team is founded"):
@@ -159,7 +160,7 @@ class _Run:
             with self._step(f"{days} days pass", lets_go=True):
                 self._clocks.pass_days(days)
                 self._oracle.day = event.day
-        with self._step(str(event)):
+        with self._step(str(event), lets_go=event.kind in _DISAPPEARANCES):
             self._team.play(event)
             if event.kind in (Kind.JUMP_AHEAD, Kind.JUMP_BACK):
                 self._clocks.pass_days(0)
@@ -170,7 +171,7 @@ class _Run:
         evicted = len(self._oracle.evicted)
         try:
             yield
-            self._oracle.end_rested()
+            self._oracle.end_missing()
             self._settle(step)
             if self._oracle.has_news():
                 self._work(_NEWS_TIME)
@@ -237,6 +238,7 @@ class _Run:
             {
                 "days": oracle.day,
                 "projects": len(oracle.needs),
+                "projects missing": len(oracle.missing),
                 "projects ended": len(oracle.ended),
                 "versions checked": len(checked),
                 **{f"  {origin}, only in the team": origins[origin] for origin in Origin},

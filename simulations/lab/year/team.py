@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import random
+import re
 import shlex
 import shutil
 from dataclasses import dataclass, field
@@ -18,6 +19,7 @@ from simulations.lab.workstation import TEAM, find_invite, find_recovery_code
 from simulations.lab.year import disks
 from simulations.lab.year.clocks import SHORT_TICK
 from simulations.lab.year.history import NEWCOMER, Kind
+from simulations.lab.year.homes import Homes
 from simulations.lab.year.oracle import Member, Origin, files_of
 from simulations.lab.year.origins import Origins, write_sources
 from simulations.lab.year.shifted_time import FILE_NAME
@@ -29,7 +31,7 @@ if TYPE_CHECKING:
     from simulations.lab.workstation import Workstation
     from simulations.lab.year.clocks import Clocks
     from simulations.lab.year.history import Event
-    from simulations.lab.year.oracle import Checkout, Oracle, Version
+    from simulations.lab.year.oracle import Oracle, Version
 
 _SETUP_FLAGS: Final = ("--private-via", "git", "--yes")
 _BUILD: Final = "go build ./..."
@@ -38,6 +40,10 @@ _APP: Final = "app"  # The names of the lasting projects start with it.
 _JUMP_DAYS: Final = (45, 400, 4000)
 _FAILURE_DETECTION_TIME: Final = 150  # Seconds in which the others notice that a laptop has gone without a word.
 _DAMAGED_FILES: Final = 3
+_RECONNECTION_TIME: Final = 100
+_CLEAN_TIME: Final = 100  # Seconds in which a node would download a deleted file again.
+_LAST_COPIES_FILE: Final = "last-copies.sum"  # The warning names only ten versions, and its hint names this list.
+_UNCONFIRMED: Final = "nothing was changed"
 
 
 @dataclass(slots=True)
@@ -74,7 +80,9 @@ class Team:
         self._administrators: set[str] = set()
         self._removed: set[str] = set()
         self._publishers: dict[Version, str] = {}
-        self._repositories: dict[str, Path] = {}  # of each worktree
+        self._homes = Homes(clocks)
+        self._projects: dict[tuple[str, str], list[Version]] = {}  # what each existing project of each laptop needs
+        self._repositories: dict[str, str] = {}  # the project of which each worktree is a part
         self._tried: dict[str, Version] = {}  # the public version that each experiment has added
 
     def found(self, names: Sequence[str]) -> None:
@@ -93,6 +101,11 @@ class Team:
             Kind.ADD_WORKTREE: partial(self._add_worktree, event.project),
             Kind.CLONE: partial(self._clone, event.project),
             Kind.DELETE_CHECKOUT: partial(self._delete_checkout, event.project),
+            Kind.RENAME_CHECKOUT: partial(self._rename_checkout, event.project),
+            Kind.MOVE_PROJECTS: self._move_projects,
+            Kind.MIGRATE: self._migrate,
+            Kind.RESUME: self._resume,
+            Kind.CONSIDER_LEAVING: self._consider_leaving,
             Kind.ADD_PROJECT: partial(self._add_project, event.project),
             Kind.REMOVE_PROJECT: partial(self._remove_project, event.project),
             Kind.REPLACE_VANISHED: partial(self._replace_vanished, event.project),
@@ -110,7 +123,7 @@ class Team:
             Kind.FREE_DISK: self._free_disk,
             Kind.DAMAGE: self._damage,
             Kind.JUMP_AHEAD: self._jump_ahead,
-            Kind.JUMP_BACK: self._jump_back,
+            Kind.JUMP_BACK: partial(self._jump_back, event),
             Kind.UPGRADE_NODE: self._upgrade_node,
         }
         # What the nodes did in one step must not change the random choices of all later ones.
@@ -136,7 +149,20 @@ class Team:
                 vanished = laptop.status()["projects"]["vanished"]["versions"]
                 faults |= self._oracle.stale_warnings(name, [f"{it['module']}@{it['version']}" for it in vanished])
                 faults |= self._oracle.excess(name, disks.measure_copies(laptop.data))
+                faults |= self._misnamed_projects(laptop)
         return faults
+
+    def _misnamed_projects(self, laptop: Workstation) -> set[str]:
+        """Read `p2pmods status`, and `p2pmods projects` if it refers to that for more missing projects."""
+        missing = [directory for directory, owner in self._oracle.missing if owner == laptop.name]
+        if not missing:
+            return set()
+        status = laptop.p2pmods("status", check=False)
+        has_first_choice = "`p2pmods get .`" in status
+        named = [it for it in missing if has_first_choice and f"`p2pmods projects remove {it}`" in status]
+        listing = laptop.p2pmods("projects") if "more missing project" in status else ""
+        listed = [it for it in missing if re.search(rf"{re.escape(it)}\b", listing)]
+        return self._oracle.misnamed_projects(laptop.name, named, listed)
 
     def _hashes(self, name: str) -> set[str]:
         return set(disks.find_copies(self._site.machines[name].data).values())
@@ -155,10 +181,10 @@ class Team:
             # A removed member's signature no longer counts, so only a go.sum can vouch for its versions.
             if not oracle.is_excused(version) and publisher not in self._removed:
                 self._run(laptop, under_run(f"go mod download {version}"), laptop.directory)
-        projects = {f"{project}-of-{name}": needs for (project, name), needs in oracle.needs.items()}
+        projects = {f"project{number}": needs for number, needs in enumerate(oracle.needs.values())}
         projects["published"] = list(self._publishers)
         for project, needs in projects.items():
-            directory = _directory(laptop, project)
+            directory = self._homes.project(laptop, project)
             write_sources(directory, [version for version in needs if not oracle.is_excused(version)])
             self._run(laptop, under_run(_BUILD), directory)
 
@@ -170,74 +196,116 @@ class Team:
             needs.append(self._rng.choice(in_use))
         self._build(laptop, f"{_APP}{len(self._apps())}", needs)
 
-    def _apps(self) -> list[Checkout]:
-        return sorted(checkout for checkout in self._oracle.needs if checkout[0].startswith(_APP))
+    def _apps(self) -> list[tuple[str, str]]:
+        return sorted(checkout for checkout in self._projects if checkout[0].startswith(_APP))
 
     def _upgrade_project(self, laptop: Workstation) -> None:
         """Upgrade a public and a private dependency, in one of the laptop's projects or in a clone of another's."""
         clones = self._apps()
         own = [clone for clone in clones if clone[1] == laptop.name]
         project, owner = self._rng.choice(self._rng.choice([own or clones, clones]))
-        needs = list(self._oracle.needs[project, owner])
+        needs = list(self._projects[project, owner])
         for origin in (Origin.PUBLIC, Origin.PRIVATE):
-            old = self._rng.choice([version for version in needs if version.origin is origin])
-            needs[needs.index(old)] = self._origins.successor(old)
+            if candidates := [version for version in needs if version.origin is origin]:
+                old = self._rng.choice(candidates)
+                needs[needs.index(old)] = self._origins.successor(old)
         self._build(laptop, project, needs)
 
     def _add_worktree(self, project: str, laptop: Workstation) -> None:
         own = [checkout for checkout in self._apps() if checkout[1] == laptop.name]
         app, owner = self._rng.choice(own or self._apps())
         if not own:
-            self._build(laptop, app, self._oracle.needs[app, owner])
-        laptop.shell(f"git worktree add -q ../{project}", _directory(laptop, app))
-        self._repositories[project] = _directory(laptop, app)
+            self._build(laptop, app, self._projects[app, owner])
+        laptop.shell(f"git worktree add -q ../{project}", self._homes.project(laptop, app))
+        self._repositories[project] = app
         self._experiment(laptop, project, (app, laptop.name))
 
     def _clone(self, project: str, laptop: Workstation) -> None:
         self._experiment(laptop, project, self._rng.choice(self._apps()))
 
-    def _experiment(self, laptop: Workstation, project: str, original: Checkout) -> None:
+    def _experiment(self, laptop: Workstation, project: str, original: tuple[str, str]) -> None:
         """Build with two new dependencies beside those of the `original`, which must outlast this checkout."""
         self._tried[project] = self._origins.new_public()
-        self._build(
-            laptop, project, [*self._oracle.needs[original], self._tried[project], self._origins.new_private()]
-        )
+        self._build(laptop, project, [*self._projects[original], self._tried[project], self._origins.new_private()])
 
     def _delete_checkout(self, project: str, laptop: Workstation) -> None:
         if project in self._repositories:
-            laptop.shell(f"git worktree remove ../{project} && git branch -D {project}", self._repositories[project])
+            repository = self._homes.project(laptop, self._repositories.pop(project))
+            laptop.shell(f"git worktree remove ../{project} && git branch -D {project}", repository)
         else:
-            shutil.rmtree(_directory(laptop, project))
-        self._oracle.deleted.add((project, laptop.name))
+            shutil.rmtree(self._homes.project(laptop, project))
+        del self._projects[project, laptop.name]
+        self._find_missing(laptop)
+
+    def _rename_checkout(self, project: str, laptop: Workstation) -> None:
+        directory = self._homes.project(laptop, project)
+        directory.rename(directory.with_name(f"renamed-{project}"))
+        del self._projects[project, laptop.name]
+        self._find_missing(laptop)
+
+    def _move_projects(self, laptop: Workstation) -> None:
+        self._homes.move_projects(laptop)
+        self._repair_worktrees(laptop)
+        self._find_missing(laptop)
+
+    def _migrate(self, laptop: Workstation) -> None:
+        self._leave(laptop)
+        self._homes.migrate(laptop)
+        self._repair_worktrees(laptop)
+        self._return(laptop)
+        self._find_missing(laptop)
+
+    def _repair_worktrees(self, laptop: Workstation) -> None:
+        for project, app in self._repositories.items():
+            if (project, laptop.name) in self._projects:
+                laptop.shell(f"git worktree repair ../{project}", self._homes.project(laptop, app))
+
+    def _find_missing(self, laptop: Workstation) -> None:
+        """Tell the oracle which directories are gone, and give the node an hour to notice before any days pass."""
+        for directory, owner in self._oracle.needs:
+            if owner == laptop.name and not Path(directory).exists():
+                self._oracle.lose((directory, owner))
+        self._clocks.run(_RECONNECTION_TIME)
+        self._clocks.pass_days(0)
+
+    def _resume(self, laptop: Workstation) -> None:
+        for app, owner in self._apps():
+            if owner == laptop.name:
+                self._build(laptop, app, self._projects[app, owner])
 
     def _add_project(self, project: str, laptop: Workstation) -> None:
-        laptop.p2pmods("projects", "add", str(_directory(laptop, project)))
-        self._oracle.added.add((project, laptop.name))
+        directory = str(self._homes.project(laptop, project))
+        laptop.p2pmods("projects", "add", directory)
+        self._oracle.added.add((directory, laptop.name))
 
     def _remove_project(self, project: str, laptop: Workstation) -> None:
-        has_ended = (project, laptop.name) in self._oracle.ended  # The node may then not know the directory.
-        laptop.p2pmods("projects", "remove", str(_directory(laptop, project)), check=not has_ended)
-        self._oracle.end((project, laptop.name), self._oracle.day)
+        """Remove a project in each directory where it was built."""
+        for directory, owner in sorted(self._oracle.needs.keys() | self._oracle.ended):
+            if owner == laptop.name and Path(directory).name == project:
+                is_known = self._oracle.is_removable((directory, owner))
+                laptop.p2pmods("projects", "remove", directory, check=is_known)
+                self._oracle.remove((directory, owner))
 
     def _replace_vanished(self, project: str, laptop: Workstation) -> None:
         vanished = {version for version in self._oracle.gone if version.origin is Origin.PUBLIC}
-        rest = [version for version in self._oracle.needs[project, laptop.name] if version not in vanished]
+        rest = [version for version in self._projects[project, laptop.name] if version not in vanished]
         self._build(laptop, project, [*rest, self._origins.new_public()])
 
     def _build(self, laptop: Workstation, project: str, wishes: Sequence[Version]) -> None:
         """Commit and build a project. Its author does without the versions that no online machine has."""
         needs = list(filter(self._oracle.is_available, wishes))
-        directory = _directory(laptop, project)
+        directory = self._homes.project(laptop, project)
         self.step.details += [project, *map(str, needs)]
         write_sources(directory, needs)
-        laptop.shell("git init -q && git add -A && git commit -q -m change", directory)
+        laptop.shell("git init -q && git add -A && git commit -q --allow-empty -m change", directory)
         needs_team = any(it.origin is not Origin.PUBLIC and not self._oracle.is_served(it) for it in needs)
         self._run(laptop, under_run(_BUILD) if needs_team else _BUILD, directory)
-        self._oracle.use((project, laptop.name), needs)
-        self.step.built[laptop.name] = needs
+        self._projects[project, laptop.name] = needs
+        self._oracle.use((str(directory), laptop.name), needs)
+        self.step.built.setdefault(laptop.name, []).extend(needs)
 
     def _publish(self, laptop: Workstation) -> None:
-        version, directory = self._origins.new_unpushed(laptop.directory / "src")
+        version, directory = self._origins.new_unpushed(self._homes.projects(laptop))
         self.step.details.append(str(version))
         laptop.p2pmods("publish", version.version, str(directory))
         self._publishers[version] = laptop.name
@@ -291,16 +359,43 @@ class Team:
 
     def _quit(self, laptop: Workstation) -> None:
         """Leave the team. That may delete copies, but no last one."""
-        if self._administrators - self._removed == {laptop.name}:
-            successor = next(name for name in self._able_members() if name != laptop.name)
-            self._change_administrators(laptop, f"add {successor}")
-            self._administrators.add(successor)
+        self._appoint_successor(laptop)
         self._administrators.discard(laptop.name)
         laptop.p2pmods("team", "leave", "--yes")
         laptop.p2pmods("stop")
         self.step.cleaned.append(laptop.name)
         self.observe()
         del self._oracle.members[laptop.name]
+        self._withdraw_catalog(laptop)
+
+    def _withdraw_catalog(self, laptop: Workstation) -> None:
+        self._clocks.run(_RECONNECTION_TIME)
+        self.observe()
+        self._oracle.withdraw_catalog(laptop.name)
+
+    def _appoint_successor(self, laptop: Workstation) -> bool:
+        """Make sure that the laptop is not the last administrator, and return whether that was possible."""
+        if self._administrators - self._removed != {laptop.name}:
+            return True
+        successor = next((name for name in self._able_members() if name != laptop.name), None)
+        if successor is not None:
+            self._change_administrators(laptop, f"add {successor}")
+            self._administrators.add(successor)
+        return successor is not None
+
+    def _consider_leaving(self, laptop: Workstation) -> None:
+        """Read the warnings while no teammate can confirm a copy. Without a terminal, the commands change nothing."""
+        commands = ["uninstall", "team leave"] if self._appoint_successor(laptop) else ["uninstall"]
+        laptop.host.run("ip", "link", "set", "eth0", "down")
+        self._clocks.run(_FAILURE_DETECTION_TIME, SHORT_TICK)
+        self.observe()
+        for command in commands:
+            named = _named_last_copies(laptop, command)
+            self.step.details.append(f"`{command}` names {len(named)}")
+            faults = self._oracle.misnamed_last_copies(laptop.name, named)
+            self.step.faults += [f"{laptop.name}'s `{command}` {fault}" for fault in sorted(faults)]
+        laptop.host.plug_in()
+        self._clocks.run(_RECONNECTION_TIME)
 
     def _remove(self, laptop: Workstation) -> None:
         administrator = self._administrator()
@@ -308,6 +403,7 @@ class Team:
             self._change_administrators(administrator, f"remove {laptop.name}")
         administrator.p2pmods("team", "remove", laptop.name, "--yes")
         self._removed.add(laptop.name)
+        self._withdraw_catalog(laptop)
 
     def _able_members(self) -> list[str]:
         return [name for name, member in self._oracle.members.items() if member.is_online and member.has_room]
@@ -325,12 +421,10 @@ class Team:
         laptop.shell(f"echo {shlex.quote(self._recovery_code)} | {P2PMODS} team admin {change}", laptop.directory)
 
     def _upgrade_node(self, laptop: Workstation) -> None:
-        member = self._oracle.members[laptop.name]
         self._leave(laptop)
         before = self._hashes(laptop.name)
         laptop.checkout = self._checkout
-        member.is_older = member.is_oldest = member.ignores_news = False
-        member.damaged = dict.fromkeys(member.damaged, self._oracle.day)
+        self._oracle.upgrade(laptop.name)
         self._return(laptop)
         self._clocks.run(120)  # Until after the first eviction and scrub.
         self.step.details.append(f"with {len(before)} files")
@@ -344,8 +438,17 @@ class Team:
         laptop.run_go("clean", "-modcache")
 
     def _clean_node(self, laptop: Workstation) -> None:
+        member = self._oracle.members[laptop.name]
+        self.observe()
+        before = member.copies
         laptop.p2pmods("clean")
         self.step.cleaned.append(laptop.name)
+        self.observe()
+        if not member.is_older:
+            member.freed = before - member.copies
+        self._clocks.run(_CLEAN_TIME)
+        self.observe()
+        member.freed = set()
 
     def _limit_disk(self, laptop: Workstation) -> None:
         percent = self._rng.choice(_DISK_LIMITS)
@@ -387,15 +490,22 @@ class Team:
         self._clocks.shift_date(laptop, days)
         self._oracle.members[laptop.name].days_ahead = days
 
-    def _jump_back(self, laptop: Workstation) -> None:
+    def _jump_back(self, event: Event, laptop: Workstation) -> None:
         member = self._oracle.members[laptop.name]
         self._clocks.shift_date(laptop, -member.days_ahead)
         member.days_ahead = 0
-        member.ignores_news = member.is_oldest
+        member.ignores_news |= member.is_oldest and len(event.laptops) > 1
 
 
-def _directory(laptop: Workstation, project: str) -> Path:
-    return laptop.directory / "src" / project
+def _named_last_copies(laptop: Workstation, command: str) -> set[str]:
+    """Return the versions that a command warns of before it asks for confirmation. Raises BenchFailed."""
+    output = laptop.p2pmods(*command.split(), check=False)
+    if _UNCONFIRMED not in output:
+        raise BenchFailed(f"{laptop.name}: p2pmods {command} did not ask for confirmation: {output.strip()[-600:]}")
+    if _LAST_COPIES_FILE not in output:
+        return set()
+    lines = (laptop.data / _LAST_COPIES_FILE).read_text().splitlines()
+    return {"@".join(line.split()[:2]).removesuffix("/go.mod") for line in lines if line}
 
 
 def _check_process(laptop: Workstation) -> None:

@@ -12,7 +12,17 @@ from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.testing.modzips import make_module_zip
 from simulations.lab.year.disks import damage, find_copies, hash_files
 from simulations.lab.year.history import FOUNDERS, OLDER, SUCCESSORS, Kind, random_history
-from simulations.lab.year.oracle import NOTICE_DAYS, REST_DAYS, File, Member, Oracle, Origin, Version
+from simulations.lab.year.oracle import (
+    CATALOG_DAYS,
+    MISSING_DAYS,
+    NOTICE_DAYS,
+    REST_DAYS,
+    File,
+    Member,
+    Oracle,
+    Origin,
+    Version,
+)
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -129,14 +139,16 @@ def test_the_go_mod_of_a_dropped_version_is_owed_while_its_zip_exists() -> None:
 
 def pass_days(oracle: Oracle, days: int) -> None:
     oracle.day += days
-    oracle.end_rested()
+    oracle.end_missing()
     oracle.spread_news()
 
 
 @pytest.mark.parametrize("reason", [None, "exists", "added", "recent", "absent", "left", "shared"])
-def test_a_deleted_project_is_released_unless_there_is_a_reason_to_keep_it(reason: str | None) -> None:
+def test_a_missing_project_is_released_unless_there_is_a_reason_to_keep_it(reason: str | None) -> None:
     oracle, version = team_with(Origin.PUBLIC)
-    oracle.deleted = set() if reason == "exists" else {APP}
+    pass_days(oracle, 2 * REST_DAYS)
+    if reason != "exists":
+        oracle.lose(APP)
     oracle.added = {APP} if reason == "added" else set()
     oracle.members["ada"].is_online = reason != "absent"
     oracle.members["bob"].limit = 99
@@ -144,7 +156,7 @@ def test_a_deleted_project_is_released_unless_there_is_a_reason_to_keep_it(reaso
         del oracle.members["ada"]
     if reason == "shared":
         oracle.use(("app", "bob"), [version])
-    pass_days(oracle, REST_DAYS - (reason == "recent"))
+    pass_days(oracle, MISSING_DAYS - (reason == "recent"))
     faults = [
         *oracle.observe({"ada": BOTH, "bob": BOTH}),
         *oracle.excess("bob", {"zip": 100}),
@@ -155,10 +167,19 @@ def test_a_deleted_project_is_released_unless_there_is_a_reason_to_keep_it(reaso
     assert not oracle.excess("bob", {"zip": 99})
 
 
+@pytest.mark.parametrize(("days_ahead", "is_protected"), [(45, False), (400, True)])
+def test_only_a_plausible_date_ends_a_missing_project(days_ahead: int, is_protected: bool) -> None:
+    oracle, _ = team_with(Origin.PRIVATE)
+    oracle.lose(APP)
+    oracle.members["ada"].days_ahead = days_ahead
+    pass_days(oracle, 0)
+    assert bool(oracle.protected()) == is_protected
+
+
 def test_a_removed_project_is_released_once_the_whole_team_can_have_heard() -> None:
     oracle, version = team_with(Origin.PRIVATE)
     oracle.members["bob"].is_online = False
-    oracle.end(APP, oracle.day)
+    oracle.remove(APP)
     pass_days(oracle, 1)
     assert oracle.protected() == oracle.released() == set()
     oracle.members["bob"].is_online = True
@@ -166,14 +187,55 @@ def test_a_removed_project_is_released_once_the_whole_team_can_have_heard() -> N
     assert oracle.unsendable() == {version}
 
 
-def test_a_replaced_version_loses_its_warning_at_once_but_is_shared_for_a_while() -> None:
+def test_a_replaced_version_loses_its_warning_at_once_but_is_shared_for_a_month() -> None:
     oracle, version = team_with(Origin.PUBLIC)
     oracle.use(APP, [])
     pass_days(oracle, 1)
     assert oracle.stale_warnings("bob", [str(version)])
     assert not oracle.unsendable()
-    pass_days(oracle, 2 * REST_DAYS)
+    pass_days(oracle, REST_DAYS)
     assert oracle.unsendable() == {version}
+
+
+@pytest.mark.parametrize("has_said_goodbye", [False, True])
+def test_a_use_outlasts_its_month_only_in_the_last_catalog_of_an_absent_member(has_said_goodbye: bool) -> None:
+    oracle, version = team_with(Origin.PUBLIC, is_needed=False)
+    pass_days(oracle, REST_DAYS)
+    del oracle.members["ada"]
+    if has_said_goodbye:
+        oracle.withdraw_catalog("ada")
+    pass_days(oracle, CATALOG_DAYS)
+    assert oracle.unsendable() == ({version} if has_said_goodbye else set())
+    pass_days(oracle, 1)
+    assert oracle.unsendable() == {version}
+
+
+def test_status_must_name_a_missing_project_only_while_it_alone_protects_a_version() -> None:
+    oracle, version = team_with(Origin.PRIVATE)
+    oracle.lose(APP)
+    assert oracle.misnamed_projects("ada", [])
+    assert not oracle.misnamed_projects("ada", ["app"])
+    oracle.use(("moved", "ada"), [version])
+    assert oracle.misnamed_projects("ada", ["app"])
+    assert not oracle.misnamed_projects("ada", [])
+
+
+def test_uninstall_must_warn_for_a_missing_project_until_it_is_removed() -> None:
+    oracle, version = team_with(Origin.PRIVATE)
+    oracle.lose(APP)
+    for _ in range(2):
+        assert oracle.misnamed_last_copies("ada", [])
+        assert not oracle.misnamed_last_copies("ada", [str(version)])
+        pass_days(oracle, MISSING_DAYS + 1)
+    oracle.remove(APP)
+    assert oracle.misnamed_last_copies("ada", [str(version)])
+    assert not oracle.misnamed_last_copies("ada", [])
+
+
+def test_a_file_that_clean_has_freed_must_not_come_back() -> None:
+    oracle, _ = team_with(Origin.PUBLIC, is_gone=False)
+    oracle.members["bob"].freed = {ZIP}
+    assert oracle.observe({"ada": BOTH, "bob": BOTH}) == [f"bob downloaded {ZIP.name} again after `clean`"]
 
 
 def test_a_needed_zip_that_the_proxy_has_is_no_reason_to_exceed_the_limit() -> None:
