@@ -4,9 +4,10 @@ This machine may have the last copy of a module version, so eviction spares the 
 *protects*. A project protects the files that it needed when the node last saw its list of needs. The node sees the
 lists of this machine's projects in their directories, and those of teammates' projects in their announcements.
 
-A list can disappear although the project lives on: a directory is moved, the node forgets an old project, or a
-teammate goes on leave or hides a repository. So silence never ends the protection of a cached file, however long it
-lasts. Only evidence that the project no longer needs the file does.
+A list can disappear although the project lives on: the node forgets an old project, or a teammate goes on leave or
+hides a repository. So silence never ends the protection of a cached file, however long it lasts. Only evidence that
+the project no longer needs the file does. A missing directory may only have been moved, so it becomes such evidence
+after 30 days. The node does not search for the new place, which is another project once the user builds there.
 
 Each verdict is about one file in one project. A file stays protected as long as any project protects it, and a
 released file is deleted only when the cache needs space. `record_update.py` gathers the facts.

@@ -20,15 +20,15 @@ from typing import NamedTuple
 class PathFacts:
     """What this machine shows about one module path, and about the projects that need it."""
 
-    # It has a checksum record, a verified go.mod lists it, a command has downloaded it through the node, or its host
-    # has only public modules, as golang.org does.
+    # The checksum database has vouched for it, or for a go.mod that requires it. Or a command has downloaded it
+    # through the node, or its host has only public modules, as golang.org does. A line in go.sum is no evidence.
     is_known_public: bool = False
     # `go` has cloned it with Git on this machine, even if the clone is gone now.
     is_cloned: bool = False
-    # Go's module cache has its go.mod, and evidently from Go's public proxy: no other proxy is configured, and the
-    # cache still has a clone of a module that the project needs and that GOPRIVATE matches.
+    # Go's module cache has its go.mod, and evidently from Go's public proxy. No other proxy is configured, and Git
+    # would have left a clone: the cache still has that of a module that the project needs and GOPRIVATE matches.
     is_from_public_proxy: bool = False
-    # Such a cloned private module has the same owner as this path.
+    # The project needs a module of the same owner that GOPRIVATE matches, and that `go` has cloned.
     owner_has_private_clone: bool = False
 
     # Its owner appears in a file that contains GOPRIVATE, GONOPROXY or GONOSUMDB, in the working tree or in a commit.
@@ -38,10 +38,10 @@ class PathFacts:
     # The search has run, but has missed some files, because they are too many, unreadable or not in a partial clone.
     is_search_incomplete: bool = False
 
-    # Its owner also has the project's own module path, the project's Git remote, or any module that `go` has cloned.
+    # It has the same owner as the project's own module, the project's Git remote, or any module that `go` has cloned.
     owner_is_related: bool = False
-    # A module of its owner, not known to be public, is in Go's module cache or `vendor/` and did not come through the
-    # node. So another shell may have a pattern that the node has not seen.
+    # This or another module of its owner, not known to be public, is in Go's module cache or `vendor/` and did not
+    # come through the node. So another shell may have a pattern that the node has not seen.
     owner_bypassed_node: bool = False
     # The project has a `vendor/` directory, and no project without one needs the path.
     is_vendored: bool = False
@@ -56,7 +56,7 @@ class PathFacts:
 
 
 class Reason(StrEnum):
-    """Why a path is withheld or sent. Reports show the first six, the most urgent first."""
+    """Why a path is withheld or sent. The reasons to withhold come first, the most urgent at the top."""
 
     SCRIPT = auto()
     CLONED = auto()
