@@ -6,6 +6,7 @@ files are read again only after one of them has changed.
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import stat
@@ -178,9 +179,10 @@ class _Search:
                     size += len(text)
             except FileNotFoundError:
                 may_cache = False
-            except (OSError, _NotSearched):
+            except (OSError, _NotSearched) as error:
                 may_cache = False
-                self.results.append(NOT_SEARCHED)
+                if not _is_another_users(error):
+                    self.results.append(NOT_SEARCHED)
         if may_cache:
             if len(_listings) >= MAX_CACHED_DIRECTORIES:
                 _listings.clear()
@@ -221,6 +223,14 @@ class _Search:
             self.results.append(NOT_SEARCHED)
         else:
             self.results.append(mentions_in("\n".join(texts), is_changelog=is_changelog(path)))
+
+
+def _is_another_users(error: Exception) -> bool:
+    """Return whether the user's scripts could not read a file either, such as one that a container has written.
+
+    On macOS, EPERM means that only this process lacks the user's consent. On Windows, EACCES may mean a lock.
+    """
+    return os.name == "posix" and isinstance(error, OSError) and error.errno == errno.EACCES
 
 
 def _has_variable(head: bytes, file: BinaryIO, size: int) -> bool:

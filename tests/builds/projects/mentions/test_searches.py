@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 
 import pytest
@@ -131,6 +132,18 @@ def test_ignored_file_and_links_count_but_a_link_is_followed_only_one_level(tmp_
         (shop / name).symlink_to(target)
     os.mkfifo(shop / "pipe")
     assert in_tree(shop) == ({ACME, CORP}, True)
+
+
+@pytest.mark.parametrize(("code", "is_complete"), [(errno.EACCES, True), (errno.EPERM, False), (errno.EIO, False)])
+def test_only_another_users_file_may_stay_unread(tmp_path, monkeypatch, code, is_complete):
+    def open_unless_in_volume(path):  # Permissions would not stop root.
+        if path.name == "dump.rdb":
+            raise OSError(code, os.strerror(code))
+        return path.open("rb")
+
+    monkeypatch.setattr(tree_search, "open_for_reading", open_unless_in_volume)
+    write_files(tmp_path, {"Makefile": SETTING, "data/dump.rdb": "x"})
+    assert in_tree(tmp_path) == ({CORP}, is_complete)
 
 
 def test_home_directory_is_not_searched(tmp_path, monkeypatch):
