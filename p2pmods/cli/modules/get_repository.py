@@ -192,19 +192,25 @@ class RepositoryGet:
 
     def _check_paths(self, plan: GetPlan) -> None:
         """Remember the paths of the working tree, and raise UserError if a commit adds one that may be private."""
-        paths = {key.module.path for key in plan.files}
+        modules = {key.module.path: key.module for key in plan.files}
+        paths = set(modules)
         if self._search_commit is None:
             self._working_paths |= paths
             return
         private = load_private({}, os.environ)
+        doubts = {}
         for path in sorted(paths - self._working_paths):
             if is_on_public_host(path) or any(lists.hides(path) for lists in private):
                 continue
             mentions = self._search_commit()
             if mentions.patterns_for([path]):
-                raise UserError(f"{path} may be private: a file mentions its owner and GOPRIVATE")
-            if not mentions.is_complete:
-                raise UserError(f"{path} may be private: some files could not be searched for GOPRIVATE")
+                doubts[path] = "a file mentions its owner and GOPRIVATE"
+            elif not mentions.is_complete:
+                doubts[path] = "some files could not be searched for GOPRIVATE"
+        public = self._prefetcher.known_public(modules[path] for path in doubts) if doubts else set()
+        for path, doubt in doubts.items():
+            if path not in public:
+                raise UserError(f"{path} may be private: {doubt}")
 
     def _search(self, reader: CommitReader, commit: str) -> Mentions:
         in_commit = trio.run(self._commit_search.search, reader, [commit])[commit]

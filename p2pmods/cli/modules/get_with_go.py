@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 import re
+from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.base.errors import FailureVerdict, printable
+from p2pmods.base.errors import FailureVerdict, UserError, printable
 from p2pmods.builds.projects.requirements.required_files import installed_go, toolchain_for
 from p2pmods.cli.go.package_loader import GoLoader, LoadResult
 from p2pmods.cli.modules.get_download import download_plan
@@ -82,6 +83,12 @@ class Prefetcher:
         missing = _report(self._session)["missing"] if lacking else []
         names = {item["name"] for item in missing if item.get("verdict") == FailureVerdict.UNAVAILABLE}
         return {name: reason for name, reason in lacking.items() if name in names}
+
+    def known_public(self, modules: Iterable[ModuleVersion]) -> set[str]:
+        """Return the paths of those `modules` that the node knows to be public."""
+        with suppress(UserError):  # The node is an older one.
+            return set(self._session.node.post("known-public", {"modules": list(map(str, modules))})["paths"])
+        return set()
 
     def downloaded(self) -> tuple[int, int]:
         """Return the number and total size of the session's files that were not on this machine before."""

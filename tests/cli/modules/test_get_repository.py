@@ -113,6 +113,16 @@ async def test_branch_that_may_call_a_new_module_private_is_skipped(course, owne
     assert ["example.com/db may be private" in reason for reason in omitted.values()] == [True] * is_skipped
 
 
+async def test_branch_with_a_known_public_module_of_a_mentioned_owner_is_covered(course):
+    await course.module(".", "log")
+    await course.sh(f"echo GOPRIVATE=example.com/secret > Makefile && {COMMIT} && git checkout -qb topic")
+    await course.module(".", "log", "router")
+    await course.sh(f"{COMMIT} && git checkout -q main")
+    assert (await course.get())[1]
+    assert (await course.sandbox.p2pmods("get", "example.com/router@latest", cwd=course.top)).status == 0
+    assert not (await course.get())[1]
+
+
 async def test_naming_a_module_of_a_mentioned_owner_shows_that_it_is_public(course):
     async def is_looked_up(target):
         course.earlier = len(course.sandbox.upstream.requests)

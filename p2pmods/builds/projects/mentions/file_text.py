@@ -32,6 +32,9 @@ _PLAIN_ASSIGNMENT: Final = re.compile(
 _INCLUDE: Final = re.compile(
     r"(?:\b(?:s?include|source(?:_env)?|dotenv|env_file|load|cat)\b|(?<![^\s(])(?:<|\.(?= )))(.{1,200})"
 )
+# A line that logs in to a whole host, which says nothing about the accounts there.
+_LOGIN: Final = re.compile(r"(?i)insteadof|\bmachine \S+ login\b")
+_BARE_HOST: Final = re.compile(rf"""(?:{"|".join(map(re.escape, OPEN_DOMAINS))})[/:]?(?=["'\s]|\.[Ii]nstead|$)""")
 _ESCAPE: Final = re.compile(r"\\[nrt]")
 _EXPANSION: Final = re.compile(r"\$[({]\w{1,80}[)}]|\$\w++|\$?\{\{[^{}\n]{1,80}\}\}|%\w++%|%s|\[[\w^-]{1,40}\]")
 _ADDRESS: Final = re.compile(r"([a-z0-9*?.-]++)(?=(?:(?::\d++)?[/:]([\w*?.~-]*+)(\{?))?)")
@@ -134,10 +137,11 @@ def _relevant_lines(text: str, *, is_changelog: bool) -> list[str]:
     follows_variable = False
     for line in text.splitlines():
         has_variable = bool(_VARIABLE.search(line))
+        kept = _BARE_HOST.sub("", line) if _LOGIN.search(line) and not has_variable else line
         if has_variable or follows_variable:
-            lines.append(line)
+            lines.append(kept)
         elif not is_changelog:
-            lines.append(_PATH.sub(_unless_versioned, line))
+            lines.append(_PATH.sub(_unless_versioned, kept))
         follows_variable = has_variable
     return lines
 

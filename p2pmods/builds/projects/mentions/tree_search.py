@@ -92,7 +92,8 @@ def search_trees(tops: Sequence[Path], budget: Budget, first: Path | None = None
     home = Path(real_path(os.path.expanduser("~")))  # noqa: PTH111  # Path.home may raise.
     nearest = [] if first is None else [Path(os.path.realpath(first)), *Path(os.path.realpath(first)).parents]
     for top in tops:
-        if home.is_relative_to(real_path(top)):  # A stray go.mod is no reason to read all of the user's files.
+        # A stray go.mod is no reason to read all of the user's files. But a CI job may use its clone as its home.
+        if home.is_relative_to(real_path(top)) and not is_working_tree(top):
             search.results.append(NOT_SEARCHED)
         else:
             search.walk(top, [directory for directory in nearest if top in directory.parents])

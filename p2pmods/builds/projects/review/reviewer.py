@@ -117,6 +117,10 @@ class PathReviewer:
     def is_verified(self, path: str) -> bool:
         return self._store.file_rows.has_proven_mod(path)
 
+    def known_public(self, paths: set[str]) -> set[str]:
+        """Return those of `paths` that are known to be public, whatever a project says about their owners."""
+        return paths - self._public.without_evidence(paths)
+
     def forbids_download(self, path: str) -> bool:
         """Return whether background work must not download `path`, because it is withheld or has no known proxy."""
         return path in self._without_proxy or self._privacy.is_withheld(path)

@@ -148,6 +148,13 @@ async def _record_silent_hosts(node: NodeServices, request: ControlRequest) -> o
     return {}
 
 
+@route("POST", "known-public")
+async def _known_public(node: NodeServices, request: ControlRequest) -> object:
+    """Return the paths of those `modules` that are known to be public. They are sent nowhere."""
+    paths = {module.path for module in await request.body.modules()}
+    return {"paths": sorted(await trio.to_thread.run_sync(node.path_review.known_public, paths))}
+
+
 @route("GET", "private")
 async def _private(node: NodeServices, _request: ControlRequest) -> PrivateModulesReport:
     return await trio.to_thread.run_sync(_describe_private_modules, node)

@@ -35,6 +35,8 @@ steps:
 CASES = {
     "Containerfile": ({"a/b/Containerfile": "ENV GOPRIVATE github.com/acme-inc"}, {ACME}),
     "Jenkinsfile": ({"Jenkinsfile": "withEnv(['GONOSUMDB=*.corp.example']) {}"}, {CORP}),
+    "login": ({"Dockerfile": f"FROM golang\nARG GOPRIVATE\nRUN {USUAL_CI.splitlines()[4]}"}, set()),
+    "login to an account": ({"x": "ARG GOPRIVATE\nurl.ssh://git@/.insteadOf https://github.com/acme-inc"}, {ACME}),
     "braces": ({"x": "export GOPRIVATE=$(echo github.com/{beta,{x,acme-inc}} | tr ' ' ,)"}, {ACME}),
     "suffix braces": ({"x": "GOPRIVATE=github.com/acme{,-inc}"}, {ACME}),
     "domain braces": ({"x": "GOPRIVATE=git.{corp,other}.example"}, {CORP}),
@@ -149,6 +151,11 @@ def test_only_another_users_file_may_stay_unread(tmp_path, monkeypatch, code, is
 def test_home_directory_is_not_searched(tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(write_files(tmp_path, {"go.mod": "", ".history": SETTING})))
     assert in_tree(tmp_path) == (set(), False)
+
+
+def test_clone_that_is_also_the_home_directory_is_searched(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(write_files(tmp_path, {".git/HEAD": "", "go.mod": "", "Makefile": SETTING})))
+    assert in_tree(tmp_path) == ({CORP}, True)
 
 
 @pytest.mark.parametrize("budget", [Budget(5, 1 << 20), Budget(100, 200)])
