@@ -283,7 +283,7 @@ def _upstream(report: StatusReport) -> Iterator[Finding]:
     hints: dict[str, str] = {
         Code.CERTIFICATE_DATES: "check that the system clock is correct",
         Code.CERTIFICATE_UNTRUSTED: "if a corporate proxy inspects TLS, add its CA certificate to the system trust "
-        "store and restart the node, or set SSL_CERT_FILE to it",
+        f"store and restart the node, or set SSL_CERT_FILE to it and run `{suggest('on')}`",
     }
     text = "the upstream is unreachable, so only cached modules and those of peers are available"
     advice = "check the internet connection, and set HTTPS_PROXY if your network requires it"
