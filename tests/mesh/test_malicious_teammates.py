@@ -33,7 +33,9 @@ async def start_signer(world, cluster, name, text=b"package lib\n"):
 async def copy_zip(world, client):
     """Store the zip and its manifest as replication does, and return whether the zip arrived."""
     private_modules = client.node.fetcher._peers.private_modules
-    return await private_modules.copy(team_mesh(client), ZIP, zip_h1(LIB, world.zips[LIB]), client.node.foreground)
+    return await private_modules.copy(
+        team_mesh(client), ZIP, zip_h1(LIB, world.zips[LIB]), client.node.foreground.run_yielding
+    )
 
 
 async def test_go_sum_wins_against_a_signature(world, cluster):

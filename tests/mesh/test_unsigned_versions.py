@@ -160,7 +160,7 @@ async def test_replicated_copy_has_the_real_info(world, cluster):
     bob = await start(cluster, "bob", ann, offline=True)
     private_modules = bob.node.fetcher._peers.private_modules
     key, h1 = FileKey(LIB, FileKind.ZIP), zip_h1(LIB, world.zips[LIB])
-    assert await private_modules.copy(team_mesh(bob), key, h1, bob.node.foreground)
+    assert await private_modules.copy(team_mesh(bob), key, h1, bob.node.foreground.run_yielding)
     await cluster.stop(ann)
     assert (await bob.file(LIB, "info")).content == INFO
 

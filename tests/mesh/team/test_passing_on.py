@@ -44,7 +44,9 @@ async def copy(world, client):
     """Copy the zip over the team's newest mesh, as replication does. After a rotation, the old one is closing."""
     fetcher = client.node.fetcher._peers.private_modules
     [name] = client.node.swarms.teams_sharing(LIB.path)
-    assert await fetcher.copy(team_mesh(client, name), ZIP, zip_h1(LIB, world.zips[LIB]), client.node.foreground)
+    assert await fetcher.copy(
+        team_mesh(client, name), ZIP, zip_h1(LIB, world.zips[LIB]), client.node.foreground.run_yielding
+    )
 
 
 async def works_without_go_sum(client):

@@ -107,7 +107,10 @@ def test_uninstall_asks_for_confirmation_on_a_terminal(
     ("others", "reason"),
     [
         ({"modules/a.tf": "", "tmp/x": "", "config.toml": ""}, "no node has ever used it"),
-        ({".bashrc": "", "go/go.mod": "", "modules/x": "", "git-hint": "mine"}, "it contains unrelated files: .bashrc, go"),
+        (
+            {".bashrc": "", "go/go.mod": "", "modules/x": "", "git-hint": "mine"},
+            "it contains unrelated files: .bashrc, go",
+        ),
         (
             {"thesis.tex": "", "identity.key": ""},
             "it contains unrelated files: thesis.tex; p2pmods created only identity.key",
