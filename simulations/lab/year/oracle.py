@@ -15,7 +15,7 @@ the chance to hear that from the owners. The promises are:
 4. No member, new or old, is sent a released file.
 5. A node exceeds its disk limit only with zips that are neither released nor on the proxy.
 6. No node warns that a released version has vanished.
-7. Until a missing project ends, `status` names it if it alone protects a version. It names no other missing project.
+7. During a missing project's 30 days, `status` names it if it alone protects a version, and not if it protects none.
 8. `uninstall` and `team leave` name the last copies that the laptop's projects need, even those of a project that has
    been missing for longer. They stop when the user removes the project.
 9. A node does not download again what `p2pmods clean` has just deleted.
@@ -364,7 +364,8 @@ class Oracle:
             existing = [versions for it, versions in others.items() if it[1] == name and it not in self.missing]
             in_doubt = [change.versions for change in self._unheard]
             alone = self._known_irreplaceable(needs).difference(*others.values(), *in_doubt)
-            if directory not in (*named, *listed) and self._stored_by(name, alone):
+            is_at_risk = checkout not in self.added and bool(self._stored_by(name, alone))
+            if is_at_risk and directory not in (*named, *listed):
                 faults.add(f"{name}'s status does not name the missing {directory}")
             if directory in named and not self.protected().intersection(needs).difference(*existing):
                 faults.add(f"{name}'s status names the missing {directory}, which protects nothing")

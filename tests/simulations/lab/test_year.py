@@ -215,6 +215,8 @@ def test_status_must_name_a_missing_project_only_while_it_alone_protects_a_versi
     oracle.lose(APP)
     assert oracle.misnamed_projects("ada", [])
     assert not oracle.misnamed_projects("ada", ["app"])
+    oracle.added = {APP}  # It has no deadline.
+    assert not oracle.misnamed_projects("ada", [])
     oracle.use(("moved", "ada"), [version])
     assert oracle.misnamed_projects("ada", ["app"])
     assert not oracle.misnamed_projects("ada", [])
