@@ -40,6 +40,7 @@ _EXPANSION: Final = re.compile(r"\$[({]\w{1,80}[)}]|\$\w++|\$?\{\{[^{}\n]{1,80}\
 _ADDRESS: Final = re.compile(r"([a-z0-9*?.-]++)(?=(?:(?::\d++)?[/:]([\w*?.~-]*+)(\{?))?)")
 _OPEN_ENDED_DOMAIN: Final = re.compile(r"[*}]\.[a-z]{2}|[a-z]\.[*{]")
 _WORD: Final = re.compile(r"[a-z0-9][\w.-]*+")
+_GLOB_VALUE: Final = re.compile(r"""[=:'"(,{][ \t]?([a-z0-9][\w-]{1,80}+\*)(?!\*)""")  # as in `ORG = acme-*`
 _COMMON_ENDINGS: Final = ("com", "org", "net", "io")  # `*.com` says nothing about an owner.
 _MIN_GLOB_LETTERS: Final = 2  # Neither does `github.com/*` or `*.*`.
 _MAX_NAME_LENGTH: Final = 200
@@ -126,6 +127,8 @@ def mentions_in(text: str, *, is_changelog: bool = False) -> Mentions:
     words = _words(text) if may_be_assembled else set()
     if has_host_without_account:
         names.update(f"/{word}" for word in words)
+        if may_be_assembled:
+            globs.update(f"*/{glob}" for glob in _GLOB_VALUE.findall(text))
     if _OPEN_ENDED_DOMAIN.search(with_wildcards):
         names.update(f"{word}." for word in words)
     return Mentions.union([Mentions(frozenset(names - {""}), frozenset(globs))])

@@ -47,6 +47,7 @@ CASES = {
     "appended": ({".env": "GOPRIVATE=${GOPRIVATE:+$GOPRIVATE,}corp.example/*"}, {CORP}),
     "after a variable": ({"x": "GOPRIVATE=$(OLD)github.com/acme-inc"}, {ACME}),
     "account glob": ({"x": "GOPRIVATE=github.com/acme-*"}, {ACME}),
+    "glob in a variable": ({"Makefile": "ORG := acme-*\n\n\nexport GOPRIVATE = github.com/$(ORG)"}, {ACME}),
     "any host": ({"x": "GOPRIVATE=*/acme-inc"}, {ACME}),
     "domain glob": ({"x": "GOPRIVATE=*.corp.*"}, {CORP}),
     "letter case": ({"x.ps1": "$env:GoPrivate = 'GitHub.com/ACME-INC'"}, {ACME}),
