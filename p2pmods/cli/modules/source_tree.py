@@ -212,6 +212,11 @@ class GitTree:
             header, _, name = line.partition(b"\t")
             if name:
                 mode, kind, _, size = header.split()
+                if kind == b"blob" and not size.isdigit():
+                    raise UserError(
+                        f"cannot publish: the clone lacks the content of {printable(name)}",
+                        hint="use a clone that has all files of that commit",
+                    )
                 if kind == b"blob":  # Anything else is a submodule.
                     files.append(SourceFile(name, int(size), is_regular=mode != b"120000"))
         return files

@@ -13,7 +13,7 @@ import pytest
 
 from p2pmods.base.errors import UserError
 from p2pmods.cli.modules.make_zip import module_zip
-from p2pmods.cli.modules.source_tree import open_tree
+from p2pmods.cli.modules.source_tree import GitTree, open_tree
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.zipcheck import check_module_zip
 from tests.cli.runner import p2pmods_in_process
@@ -289,3 +289,12 @@ async def test_published_module_builds_offline(sandbox: Sandbox, repository: Pat
         for command in (("get", f"{LIB}@v1.0.0"), ("build", ".")):
             result = await sandbox.p2pmods("run", "--", str(go_command), *command, cwd=app, **private)
             assert result.status == 0, result.err
+
+
+def test_commit_whose_content_the_clone_lacks_is_refused(repository: Path) -> None:
+    """A partial clone cannot fetch it while the Git host is down."""
+    blob = git(repository, "rev-parse", "HEAD:go.mod")
+    (repository / ".git" / "objects" / blob[:2] / blob[2:]).chmod(0o600)
+    (repository / ".git" / "objects" / blob[:2] / blob[2:]).unlink()
+    with pytest.raises(UserError, match=r"lacks the content of go\.mod"):
+        GitTree(repository, git(repository, "rev-parse", "HEAD"))
