@@ -87,12 +87,15 @@ async def test_prefetch_without_a_go_sum_predicts_exactly_what_go_mod_download_n
 
 @pytest.mark.parametrize("line", ["mod vendor", "mod tidy", "mod download", "get ./...", "list -mod=mod -deps ./..."])
 @pytest.mark.first_variant
-async def test_commands_that_ignore_vendor_are_prefetched(world, line):
+async def test_commands_that_ignore_vendor_are_prefetched_in_a_confirmed_project(world, line):
     directory = project(world, [world.publish(module) for module in MODULES[:6]])
     (directory / "vendor").mkdir()
     (directory / "vendor" / "modules.txt").touch()
     require_concurrent_requests(world, ".zip", 6)
-    async with world.node() as node:
+    async with world.node(replicate="off") as node:
+        # Until the user confirms them, vendored paths may be private, so only the command itself requests them.
+        await node.control("POST", "projects", {"action": "add", "project": str(directory)})
+        assert not world.request_count(".zip")
         await go(node, world.directory, f"-C project {line}")
 
 

@@ -101,6 +101,10 @@ class Developer:
         run = partial(subprocess.run, env=env, cwd=self.project, capture_output=True, check=True)
         return (await trio.to_thread.run_sync(run, ["go", *arguments])).stdout
 
+    async def compile_standard(self, *packages):
+        """Fill GOCACHE, which on a busy machine takes longer than a command under test may."""
+        await self.plain_go("build", *packages)
+
     async def follow_hint(self, failed):
         """Type the command of the first hint."""
         command = re.search(r"^hint: .*?`(?:P2PMODS_DATA=\S+ )?p2pmods (.*?)`", failed.err, re.MULTILINE)
@@ -145,6 +149,7 @@ async def join_team(ada):
 
 
 async def test_go_commands_work_after_a_cleaned_cache(ada):
+    await ada.compile_standard("os")
     outside = ada.sandbox.home
     for line, directory in [
         ("go test -n .", None),  # Compiling the testing package is slow.
@@ -162,6 +167,7 @@ async def test_go_commands_work_after_a_cleaned_cache(ada):
 
 
 async def test_scripts_work_and_their_programs_get_the_users_gonoproxy(ada):
+    await ada.compile_standard("testing", "testing/internal/testdeps")
     (ada.project / "generate.go").write_text(f"package main\n\n//go:generate go run {TOOL}@v1.1.0\n")
     for text, directory in [
         ("go build . && go mod tidy", None),
