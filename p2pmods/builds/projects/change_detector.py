@@ -6,6 +6,7 @@ miss a change: beyond its limit, on a dead disk, or if another machine changes a
 
 from __future__ import annotations
 
+import os
 import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
@@ -74,7 +75,7 @@ class ChangeDetector:
 
     def _renew_watches(self, inotify: Inotify, paths: Sequence[Path]) -> None:
         wanted = {path.parent for path in paths}
-        wanted.update(path for path in paths if _is_directory(path))
+        wanted.update(filter(os.path.isdir, paths))  # Path.is_dir raises some errors.
         directories: dict[int, set[Path]] = {}
         for directory in wanted:
             if (watch_id := inotify.add_watch(directory, NEW_NAME | WRITTEN)) >= 0:
@@ -120,9 +121,3 @@ class ChangeDetector:
             is_over.set()
         await trio.sleep(SETTLE_DURATION)
         self._stamps = current
-
-
-def _is_directory(path: Path) -> bool:
-    with suppress(OSError):
-        return path.is_dir()
-    return False

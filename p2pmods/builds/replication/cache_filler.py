@@ -126,7 +126,7 @@ class CacheFiller:
         self._is_due = trio.Event()  # set by the changes that wait neither for a poll nor for a build
         self._settled_at = -math.inf
         self._has_deferred = False
-        self._has_used_git = False  # whether a command has, since the last round began
+        self._has_used_git = False  # whether a command has, since the hints were last added
         self._uses_git = False  # whether any command would, as of the last round
         self._patterns: set[Patterns] = set()  # those of the last round
         self._private_changes = 0

@@ -75,19 +75,24 @@ class CacheNeeds:
         self.patterns.add(no_proxy)
         if not project.problem:  # With a problem, the needs include lines that go.sum no longer has.
             for needs in {project.listed, project.committed.incoming}:
-                self.include_files(needs, no_proxy, project.settings.private)
-            for need in project.listed:
-                if need.h1 and no_proxy.matches(need.path):
-                    self.versions[need.key.module].is_checked_out = True
+                self.include_files(needs, no_proxy, project.settings.private, is_checked_out=needs == project.listed)
         return {need.name for need in project.listed if no_proxy.matches(need.path)}
 
-    def include_files(self, needs: Sequence[Need], no_proxy: Patterns, private: tuple[PrivateLists, ...]) -> None:
+    def include_files(
+        self,
+        needs: Sequence[Need],
+        no_proxy: Patterns,
+        private: tuple[PrivateLists, ...],
+        *,
+        is_checked_out: bool = False,
+    ) -> None:
         """Add the `needs` of one go.sum or tool. Blocks."""
         direct = {need: need.key.module for need in needs if need.h1 and no_proxy.matches(need.path)}
         for need, module in direct.items():
             version = self.versions.setdefault(module, NeededVersion(private))
             version.needs.add(need)
             version.is_selected |= need.is_zip
+            version.is_checked_out |= is_checked_out
         # The graph also has versions that go.sum omits, because no build reads them.
         for path, module in _highest(graph_of(self.cache, direct.values())).items():
             if no_proxy.matches(path):

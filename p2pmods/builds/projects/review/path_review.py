@@ -20,7 +20,7 @@ from typing import NamedTuple
 class PathFacts:
     """What this machine shows about one module path, and about the projects that need it."""
 
-    # The checksum database has vouched for it, or for a go.mod that requires it. Or a command has downloaded it
+    # The checksum database has a record of it, or of a go.mod that requires it. Or a command has downloaded it
     # through the node, or its host has only public modules, as golang.org does. A line in go.sum is no evidence.
     is_known_public: bool = False
     # `go` has cloned it with Git on this machine, even if the clone is gone now.

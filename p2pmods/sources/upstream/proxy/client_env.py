@@ -63,7 +63,7 @@ class ClientEnvironment:
         self.direct_paths: set[str] = set()  # the modules for which the node has stood in for `direct`
         self.hosts_needing_login: set[str] = set()  # the proxies that have rejected the node's credentials
         self.hosts_refusing_login: set[str] = set()  # those whose last response has rejected this client's as well
-        self.silent_hosts: frozenset[str] = frozenset()  # the Git hosts that `p2pmods run` has just tried in vain
+        self.silent_hosts: frozenset[str] = frozenset()  # the Git hosts that have just not answered `p2pmods run`
         self._private_paths = private_paths
         self.is_go = program is not None
         self.number = next(_numbers)
