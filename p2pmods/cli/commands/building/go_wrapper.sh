@@ -6,11 +6,42 @@
 _ROUTED=none,
 tool() { PATH=$PATH:/usr/bin:/bin "$@"; }
 
+# Like `exec`, but undoes the shell's changes to its own variables, where /proc has their first values.
+# shellcheck disable=SC3045 # A shell whose `read` lacks -d restores nothing.
+launch() {
+    case $1 in -* | *=*) exec "$@" ;; esac  # `env` would not take this for a program.
+    [ -r /proc/self/environ ] || exec "$@"
+    [ -x /usr/bin/env ] || exec "$@"
+    _is_read=
+    while IFS='' read -r -d '' _entry; do
+        _is_read=1
+        case ${_entry%%=*} in
+        _ | PWD | OLDPWD | SHLVL | IFS | PS[0-4] | OPTIND | OPTERR | SHELLOPTS | BASHOPTS | BASH | BASH_VERSION | \
+            BASHPID | PPID | LINENO | RANDOM | HISTCMD) set -- "$_entry" "$@" ;;
+        esac
+    done 2>/dev/null </proc/self/environ
+    [ "$_is_read" ] || exec "$@"
+    exec /usr/bin/env -u _ -u PWD -u OLDPWD -u SHLVL "$@"
+}
+
 restore_gonoproxy() {
     if [ "$_P2PMODS_GONOPROXY" ]; then GONOPROXY=$_P2PMODS_GONOPROXY; else unset GONOPROXY; fi
 }
 
 route() { export _P2PMODS_GONOPROXY="$GONOPROXY" GONOPROXY=$_ROUTED; }
+
+# Puts this script first on PATH, spelled as `path_entry` in run_wrapper.py does.
+enter_path() {
+    _found=$(command -v go) _entry=
+    [ -z "$_found" ] || [ "$_found" -ef "$0" ] && return  # A script may install Go if it finds none.
+    case $_found in
+    /*)
+        _rest=${_found%/*} _entry=${_found%/*}/.
+        while [ "$_rest" ]; do _entry=$_entry/.. _rest=${_rest%/*}; done
+        while [ -d "$_entry" ] && ! [ "$_entry" -ef / ]; do _entry=$_entry/..; done ;;
+    esac
+    PATH=$_entry${_P2PMODS_WRAPPER%/*}:$PATH
+}
 
 # A version manager's `go` may search PATH again, and must not find this script.
 leave_path() {
@@ -23,7 +54,7 @@ leave_path() {
 }
 
 has_only_the_node() {
-    case $GOPROXY in "$_P2PMODS_PROXY" | "$_P2PMODS_PROXY"[,\|]direct | "$_P2PMODS_PROXY"[,\|]off) return ;; esac
+    case $1 in "$_P2PMODS_PROXY" | "$_P2PMODS_PROXY"[,\|]direct | "$_P2PMODS_PROXY"[,\|]off) return ;; esac
     return 1
 }
 
@@ -36,14 +67,20 @@ are_known() {
     done
 }
 
-# Follows a -C flag at the start of the arguments, and sets $_used to its number of words.
-enter_directory() {
+# Sets $_directory from a -C flag at the start of the arguments, and $_used to its number of words.
+read_directory() {
     case $1 in
-    -C | --C) _directory=$2 _words=2 ;;
-    -C=* | --C=*) _directory=${1#*=} _words=1 ;;
+    -C | --C) _value=$2 _used=2 ;;
+    -C=* | --C=*) _value=${1#*=} _used=1 ;;
     *) return 1 ;;
     esac
-    [ -d "$_directory" ] && CDPATH='' cd -P -- "$_directory" && _used=$_words
+    [ "$_value" ] && _directory=$_value
+}
+
+# Launches the `go` command $1 with the remaining arguments, and with the -C flag if there was one.
+launch_go() {
+    _name=$1 && shift
+    launch "$_go" "$_name" ${_directory:+-C "$_directory"} "$@"
 }
 
 # Tells `p2pmods run` that a failure may have this cause.
@@ -51,64 +88,77 @@ bypass_node() { [ -d "$_P2PMODS_SCRATCH" ] && : >"$_P2PMODS_SCRATCH/bypassed"; }
 
 # Downloads what a command needs, in a run that starts no program.
 download_for() {
-    (route && exec "$_go" "$_command" -n "$@") </dev/null >/dev/null 2>&1
+    (route && launch_go "$_command" -n "$@") </dev/null >/dev/null 2>&1
 }
 
 # `go generate` takes `go` from GOROOT, so it gets one that links to this script, and to the rest of the real one.
-generate() {
+replace_goroot() {
     _links=$_P2PMODS_SCRATCH/goroot$_goroot
     [ -d "$_P2PMODS_SCRATCH" ] && [ -x "$_goroot/bin/go" ] && tool mkdir -p "$_links/bin" || return
     tool ln -s "$_P2PMODS_WRAPPER" "$_links/bin/" 2>/dev/null
     tool ln -s "$_goroot"/bin/* "$_links/bin/" 2>/dev/null
     tool ln -s "$_goroot"/* "$_links/" 2>/dev/null
-    [ "$_links/bin/go" -ef "$0" ] && GOROOT=$_links PATH=$_goroot/bin:$PATH exec "$_goroot/bin/go" generate "$@"
+    [ "$_links/bin/go" -ef "$0" ] || return
+    export GOROOT="$_links" PATH="$_goroot/bin:$PATH"
+    _go=$_goroot/bin/go
 }
 
 if [ "$1" = --start-program ]; then  # from `go run -exec`, which has put GOROOT/bin first on PATH
     shift
     restore_gonoproxy
-    PATH=${0%/*}:$PATH exec "$@"
+    enter_path
+    launch "$@"
+fi
+if [ "$1" = --start-command ]; then  # from a launcher such as `mise exec`, which has put its own Go first on PATH
+    shift
+    enter_path
+    launch "$@"
 fi
 
-_go=${_P2PMODS_GO:-go}
-unset _P2PMODS_GO
+_path=$PATH _go=go
 leave_path
+# If this script was not on PATH, a tool has saved its path, which starts with the directory of the `go` that it means.
+[ "$PATH" = "$_path" ] && [ -x "${0%%/./../*}/go" ] && _go=${0%%/./../*}/go
+_go=${_P2PMODS_GO:-$_go}
+unset _P2PMODS_GO
 # A script may have saved this file's path, and then dropped Go from PATH, or put a `go` there that runs that path.
 if [ "$_P2PMODS_PID" = $$ ] || ! command -v "$_go" >/dev/null; then _go=${_P2PMODS_FALLBACK:-$_go}; fi
 export _P2PMODS_PID=$$
-[ "$_P2PMODS_PROXY" ] || exec "$_go" "$@"  # A tool has saved the path of this script.
+[ "$_P2PMODS_PROXY" ] || launch "$_go" "$@"  # `p2pmods run` has ended.
 case $GOROOT in "$_P2PMODS_SCRATCH"/goroot/*) GOROOT=${GOROOT#"$_P2PMODS_SCRATCH"/goroot} ;; esac
 
-if ! has_only_the_node; then
+if ! has_only_the_node "$GOPROXY"; then
     [ "$GONOPROXY" = $_ROUTED ] && restore_gonoproxy
     bypass_node
-    exec "$_go" "$@"
+    launch "$_go" "$@"
 fi
-[ "$_P2PMODS_PATTERNS" ] || exec "$_go" "$@"
+[ "$_P2PMODS_PATTERNS" ] || launch "$_go" "$@"
 
 # `go` accepts -C only as its first flag, before or after the command.
-_used=0 && enter_directory "$@" && shift $_used
+_directory=
+read_directory "$@" && shift "$_used"
 case $1 in
 build | doc | fix | generate | get | install | list | mod | run | test | tool | vet | work) _command=$1 && shift ;;
-*) exec "$_go" "$@" ;;
+*) launch "$_go" ${_directory:+-C "$_directory"} "$@" ;;
 esac
-[ $_used = 0 ] && enter_directory "$@" && shift $_used
+[ -z "$_directory" ] && read_directory "$@" && shift "$_used"
 
 {
-    read -r _patterns; read -r _goflags; read -r _goroot
+    read -r _patterns; read -r _goproxy; read -r _goflags; read -r _goroot
     read -r _goos; read -r _goarch; read -r _hostos; read -r _hostarch
 } <<SETTINGS
-$("$_go" env GONOPROXY GOFLAGS GOROOT GOOS GOARCH GOHOSTOS GOHOSTARCH 2>/dev/null </dev/null)
+$(launch_go env GONOPROXY GOPROXY GOFLAGS GOROOT GOOS GOARCH GOHOSTOS GOHOSTARCH 2>/dev/null </dev/null)
 SETTINGS
 
 case " $_goflags $*" in *-toolexec* | *-vettool* | *-fixtool*) _patterns= ;; esac  # These start other programs.
+has_only_the_node "$_goproxy" || _patterns=  # A version manager's `go` may set the project's own variables.
 if [ -z "$_patterns" ] || ! are_known "$_patterns"; then
     bypass_node
-    exec "$_go" "$_command" "$@"
+    launch_go "$_command" "$@"
 fi
 
 case $_command in
-generate) download_for "$@"; generate "$@" ;;
+generate) download_for "$@"; replace_goroot ;;
 test | tool) download_for "$@" ;;
 run)
     # The user's own -exec, or the program that `go` looks up for another platform, must not be replaced.
@@ -121,4 +171,4 @@ run)
     fi ;;
 *) route ;;
 esac
-exec "$_go" "$_command" "$@"
+launch_go "$_command" "$@"

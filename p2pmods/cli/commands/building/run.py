@@ -14,7 +14,7 @@ from p2pmods.base.problems import Code, Problem
 from p2pmods.cli.client.node_lease import own_node
 from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags
-from p2pmods.cli.commands.building.run_child import execute, find_program
+from p2pmods.cli.commands.building.run_child import execute, find_program, user_environment
 from p2pmods.cli.commands.building.run_private import PrivateRoute, starts_no_program
 from p2pmods.cli.commands.building.run_refusals import RefusalGuard
 from p2pmods.cli.options import complete_files, with_settings
@@ -89,16 +89,16 @@ def run(flags: Mapping[str, object], command: Sequence[str], *, fresh: bool) -> 
         # Offline, `go` would contact version control for private modules. Without any, GONOPROXY must stay unset,
         # because every value of it changes how `go` queries replaced modules.
         is_routed = "GONOPROXY" in changes or (is_offline and bool(DownloadSettings.of(go.settings).no_proxy.text))
-        launcher, variables = route.prepare(program, is_routed=is_routed, is_offline=is_offline)
+        launcher, arguments, variables = route.prepare(program, command, is_routed=is_routed, is_offline=is_offline)
         changes |= variables
         is_go_only = is_go and starts_no_program(go)
         interrupts: list[int] = []
         progress_text = SessionProgressText(" ".join([Path(program).stem, *command[1:2]]), session, always=is_go_only)
-        environ = {**os.environ, **changes, "GOPROXY": session.url}
+        environ = {**user_environment(), **changes, "GOPROXY": session.url}
         guard = RefusalGuard(node, go, project, environ, is_go_only=is_go_only)
         with reporting_outage(session), live_text(progress_text, BottomRow, delay=PROGRESS_DELAY):
             refusal = guard.check_before(program)
-            status = 1 if refusal else execute(launcher, command, environ | guard.variables, interrupts.append)
+            status = 1 if refusal else execute(launcher, arguments, environ | guard.variables, interrupts.append)
         was_interrupted = status != 0 and interrupts  # `go` exits with 1 when it is interrupted.
         outcome = 128 + interrupts[0] if was_interrupted else status
         lines = _end_session(

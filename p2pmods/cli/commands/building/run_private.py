@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.base.errors import UserError, printable
 from p2pmods.base.suggested_commands import quoted, suggest
 from p2pmods.base.system.ci import is_ci_job
-from p2pmods.base.system.programs import look_path
 from p2pmods.cli.client.sessions import FILES_PER_REQUEST
 from p2pmods.cli.commands.building.run_wrapper import GO_VARIABLE, GoWrapper
 from p2pmods.cli.go.refused_versions import GoModuleCache
@@ -81,11 +80,17 @@ class PrivateRoute:
         self._wrapper: GoWrapper | None = None
         self._may_bypass_node = False  # a `go` command may go to a host that is down, unnoticed by the wrapper
 
-    def prepare(self, program: str, *, is_routed: bool, is_offline: bool) -> tuple[str, dict[str, str]]:
-        """Return the program to start in place of `program`, and the variables that it needs.
+    def prepare(
+        self, program: str, command: Sequence[str], *, is_routed: bool, is_offline: bool
+    ) -> tuple[str, Sequence[str], dict[str, str]]:
+        """Return the program and the command line to use in place of these, and the variables that they need.
 
         `is_routed` means that the command is to use the node for private modules even while their host is up.
         """
+        program, variables = self._choose(program, is_routed=is_routed, is_offline=is_offline)
+        return program, command if self._wrapper is None else self._wrapper.inserted_into(command), variables
+
+    def _choose(self, program: str, *, is_routed: bool, is_offline: bool) -> tuple[str, dict[str, str]]:
         go = self._go
         if is_routed:
             # The check also keeps the node from waiting for a host that hangs.
@@ -142,8 +147,6 @@ class PrivateRoute:
         return wrapper.guarding(self._environ, self._session.url)
 
     def _install_wrapper(self) -> GoWrapper | None:
-        if self._go is None and look_path("go", self._environ) is None:
-            return None  # A script may install Go if it finds none.
         with suppress(OSError):
             self._wrapper = GoWrapper.install(self._data, self._cleanup.enter_context(scratch_directory("run")))
         return self._wrapper

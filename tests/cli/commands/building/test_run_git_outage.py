@@ -8,6 +8,7 @@ import re
 import shlex
 import shutil
 import subprocess
+import sys
 from functools import partial
 from pathlib import Path
 
@@ -296,9 +297,87 @@ async def test_without_the_wrapper_builds_work_and_the_hint_for_a_tool_does(ada,
 async def test_a_saved_path_of_the_wrapper_is_plain_go(ada):
     ada.start_outage()
     wrapper = (await ada.script("command -v go")).out.strip()
-    assert Path(wrapper).is_relative_to(ada.sandbox.data)
-    done = await trio.run_process([wrapper, "env", "GONOPROXY"], env=os.environ | ada.env, capture_stdout=True)
-    assert done.stdout == b"github.com/corp\n"
+    assert Path(wrapper).resolve().is_relative_to(ada.sandbox.data.resolve())
+    for saved, path in [(wrapper, "/nowhere"), (os.path.normpath(wrapper), os.environ["PATH"])]:
+        env = os.environ | ada.env | {"PATH": path}
+        done = await trio.run_process([saved, "env", "GONOPROXY"], env=env, capture_stdout=True)
+        assert done.stdout == b"github.com/corp\n"
+
+
+def write_script(path, text):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f"#!/bin/sh\n{text}\n")
+    path.chmod(0o755)
+    return path
+
+
+async def test_the_wrappers_path_starts_like_that_of_the_go_that_it_stands_for(ada):
+    """pre-commit chooses between its own Go and the system's by whether the path is below HOME or has `shims`."""
+    ada.start_outage()
+    go = Path(shutil.which("go"))
+    shim = write_script(ada.sandbox.home / "shims" / "go", f'exec "{go}" "$@"')
+    link = ada.sandbox.home / "link"
+    link.symlink_to(write_script(ada.sandbox.home / "a" / "b" / "c" / "go", f'exec "{go}" "$@"').parent)
+    for directory in (go.parent, shim.parent, link):
+        path = f"{directory}:{os.environ['PATH']}"
+        found = (await ada.script(f"go list -m {LIB}@latest >&2 && command -v go", PATH=path)).out.strip()
+        assert Path(found).is_relative_to(directory)
+        assert Path(found).samefile(os.path.normpath(found))
+
+
+async def test_a_shim_gets_the_node_unless_it_sets_its_own_proxy(ada):
+    ada.start_outage()
+    for setting, status in [("", 0), (f"GOPROXY={ada.sandbox.upstream.url}", 1)]:
+        shim = write_script(ada.sandbox.home / "shims" / "go", f'{setting} exec "{shutil.which("go")}" "$@"')
+        result = await ada.script(f"go list -m {LIB}@latest", PATH=f"{shim.parent}:{os.environ['PATH']}")
+        assert result.status == status, result.err
+    assert not [path for path in ada.sandbox.upstream.requests if "corp" in path]
+
+
+@pytest.mark.parametrize("has_team", [False, True])
+async def test_a_launcher_that_puts_its_own_go_first_gets_the_node_but_not_with_its_own_proxy(ada, has_team):
+    if has_team:
+        await join_team(ada)
+    ada.start_outage()
+    own_go = Path(shutil.which("go")).parent
+    for name, words in [("mise", "-C . exec go@1 --"), ("direnv", "exec .")]:
+        text = f'shift {len(words.split())}; PATH="{own_go}:$PATH" GOPROXY=${{OWN_PROXY:-$GOPROXY}} exec "$@"'
+        launcher = f"{shlex.quote(str(write_script(ada.sandbox.home / name, text)))} {words}"
+        result = await ada.run(f"{launcher} sh -c 'go list -m {LIB}@latest; command -v go'")
+        assert result.out.startswith(f"{LIB} v1.1.0\n{own_go}/"), result.err
+        assert (await ada.run(f"{launcher} go list -m {LIB}@latest", OWN_PROXY=ada.sandbox.upstream.url)).status == 1
+    assert not [path for path in ada.sandbox.upstream.requests if "corp" in path]
+
+
+async def test_the_arguments_of_a_mise_task_are_not_taken_for_a_command(ada):
+    ada.start_outage()
+    mise = write_script(ada.sandbox.home / "mise", 'echo "$@"')
+    for words in ("run x -- a", "-E x build -- a", "exec --"):
+        assert (await ada.p2pmods("run", "--", mise, *words.split())).out == f"{words}\n"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only /proc has the first values of the shell's own variables")
+@pytest.mark.parametrize(
+    "own", [{}, {"PWD": "/old", "OLDPWD": "/older", "SHLVL": "7", "_": "x", "IFS": "o", "PS1": "$ ", "OPTIND": "3"}]
+)
+async def test_a_program_gets_its_variables_through_the_wrapper_unchanged(ada, own):
+    ada.start_outage()
+    await ada.compile_standard("os")
+    variables = own | {"app.mode": "a\nb", "BASH_FUNC_read%%": "() { exit 9; }", "SHELLOPTS": "errexit:noexec"}
+    start = ["env", "-uPWD", "-uOLDPWD", "-uSHLVL", "-u_", *(f"{name}={value}" for name, value in variables.items())]
+    command = [*start, "go", "-C", ada.project, "run", TOOL, "/usr/bin/env", "-0"]
+
+    async def seen(*, ci):
+        result = await ada.p2pmods("run", "--", *command, cwd=ada.sandbox.home, CI=ci)
+        found = dict(entry.split("=", 1) for entry in result.out.split("\0")[:-1])
+        assert found.items() >= variables.items(), result.err
+        is_wrapped = "_P2PMODS_WRAPPER" in found
+        expected_to_differ = ("_P2PMODS_", "PATH", "GOPROXY", "CI")
+        return is_wrapped, {name: value for name, value in found.items() if not name.startswith(expected_to_differ)}
+
+    is_wrapped, wrapped = await seen(ci="")
+    assert is_wrapped
+    assert await seen(ci="true") == (False, wrapped)
 
 
 async def test_a_version_that_nobody_has_is_named(ada):
