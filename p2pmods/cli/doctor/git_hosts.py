@@ -46,24 +46,29 @@ def check_git_hosts(config: Config, report: StatusReport) -> list[Finding]:
         if files is None:
             return [_unchecked("the current directory is not in a project")]
         paths = {module.path for module in files.read().selected}
-        results = _probe({path for path in paths if direct.matches(path) or via_node.matches(path)})
+        results = _probe({path for path in paths if direct.matches(path) or via_node.matches(path)}, config.data)
     except (OSError, UserError) as error:
         return [_unchecked(describe_error(error))]
     return [_finding(result, direct) for result in results]
 
 
-def _probe(paths: set[str]) -> list[HostResult]:
+def _probe(paths: set[str], data: Path) -> list[HostResult]:
     if not paths:
         return []
     import trio  # This is slow to load.
 
+    from p2pmods.sources.upstream.vcs.logins import RejectedLogins
     from p2pmods.sources.upstream.vcs.probe import HostProber
 
     go = find_real_go(os.environ)
     if go is None:
         raise UserError("the `go` command was not found")
     with scratch_directory("doctor") as scratch, waiting("trying the project's Git hosts"):
-        return trio.run(HostProber(go, os.environ, scratch).probe, paths)
+        results = trio.run(HostProber(go, os.environ, scratch).probe, paths)
+    for result in results:
+        if result.readable and not result.failures:
+            RejectedLogins(data).forget(result.host)
+    return results
 
 
 def _finding(result: HostResult, direct: Patterns) -> Finding:

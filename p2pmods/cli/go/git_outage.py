@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-import json
-import math
 import os
 import time
 from contextlib import contextmanager, suppress
-from dataclasses import asdict
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import UserError
 from p2pmods.base.system.ci import is_ci_job
-from p2pmods.base.system.files import write_atomic
-from p2pmods.base.system.state_files import BrokenFile, Invalid, read_json
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.off_record import is_off
 from p2pmods.go.gocmd.settings import GoSettings
-from p2pmods.node.control.git_hosts import HostChecks, LastCheck, private_paths
+from p2pmods.node.control import git_hosts
+from p2pmods.node.control.git_hosts import host_reports, private_paths
 from p2pmods.node.control.verdict import is_server
 
 if TYPE_CHECKING:
@@ -27,6 +23,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.reports.status import GitHostReport
     from p2pmods.config import Config
+    from p2pmods.sources.upstream.vcs.anonymous import HostState
 
 
 @contextmanager
@@ -67,21 +64,16 @@ def _check(data: Path, directory: Path, *, all_projects: bool) -> list[GitHostRe
         paths += private_paths(Projects(data, time.time, ProjectLimits()).all(), os.environ)
     if not paths or _is_ruled_out_by_node(data):
         return []
-    return try_git_hosts(data, paths, os.environ)
+    return host_reports(paths, os.environ)
 
 
-def try_git_hosts(
-    data: Path, paths: Iterable[str], environ: Mapping[str, str], *, must_be_current: bool = False
-) -> list[GitHostReport]:
-    """Do `HostChecks.check`, within the limits that all commands on the data directory share."""
-    file = data / DeclaredFile.GIT_HOSTS.file_name
-    checks = HostChecks(environ)
-    with suppress(BrokenFile):
-        checks.last.update(read_json(file, DeclaredFile.GIT_HOSTS.limit, _parse_checks) or {})
-    reports = checks.check(paths, must_be_current=must_be_current)
-    with suppress(OSError):
-        write_atomic(file, _format_checks(checks.last.values()), is_synced=False)
-    return reports
+def find_down_hosts(data: Path, paths: Iterable[str], environ: Mapping[str, str]) -> dict[str, HostState]:
+    """Return the hosts in the module `paths` that are down, including those that fail only after the login."""
+    from p2pmods.sources.upstream.vcs.host_check import check_hosts  # This is slow to load.
+    from p2pmods.sources.upstream.vcs.logins import RejectedLogins
+
+    states = check_hosts(paths, environ, git_hosts.HOST_TIMEOUT, RejectedLogins(data))
+    return {host: found for host, found in states.items() if found.state == "down"}
 
 
 def _project_paths(directory: Path) -> list[str]:
@@ -104,17 +96,3 @@ def _is_ruled_out_by_node(data: Path) -> bool:
             is_offline = node.get("config")["offline"]["value"] == "true"
             return is_offline or is_server(report) or bool(report["mesh"].get("seed"))
     return False
-
-
-def _format_checks(checks: Iterable[LastCheck]) -> bytes:
-    return json.dumps([asdict(check) for check in checks]).encode()
-
-
-def _parse_checks(entries: Any) -> dict[str, LastCheck]:
-    checks = [LastCheck(entry["report"], float(entry["at"]), float(entry["load"])) for entry in entries]
-    for check in checks:
-        has_texts = all(isinstance(check.report[key], str) for key in ("host", "reason"))
-        has_state = check.report["state"] in ("up", "down", "rejected", "unknown")
-        if not (has_texts and has_state and math.isfinite(check.at + check.load)):
-            raise Invalid("an entry is malformed")
-    return {check.report["host"]: check for check in checks}

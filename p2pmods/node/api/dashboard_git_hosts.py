@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.base.system.ci import is_ci_job
-from p2pmods.node.control.git_hosts import HostChecks, host_text, outage_problems, private_paths
+from p2pmods.node.control.git_hosts import host_reports, host_text, outage_problems, private_paths
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -18,13 +18,12 @@ if TYPE_CHECKING:
 
 
 class DashboardGitHosts:
-    """Checks with the node's `environ`, which may lack the user's logins. So it shares no result with commands."""
+    """Checks with the node's `environ`, one check at a time."""
 
     def __init__(self, config: Config, environ: Mapping[str, str], projects: Projects) -> None:
         self._is_wanted = not (config.offline or config.is_server or is_ci_job(environ))
         self._environ = environ
         self._projects = projects
-        self._checks = HostChecks(environ)
         self._lock = trio.Lock()
 
     async def report(self) -> GitHostsReport:
@@ -36,4 +35,4 @@ class DashboardGitHosts:
         return {"hosts": hosts, "summary": list(map(host_text, hosts)), "attention": outage_problems(hosts)}
 
     def _check(self) -> list[GitHostReport]:
-        return self._checks.check(private_paths(self._projects.all(), self._environ))
+        return host_reports(private_paths(self._projects.all(), self._environ), self._environ)

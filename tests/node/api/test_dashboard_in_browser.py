@@ -31,7 +31,7 @@ from tests import go_commands
 from tests.builds.projects.samples import QUICK, add_project, session_request, wait_summary, write_files
 from tests.mesh.private_swarms import OFFICE
 from tests.privacy import FixedPrivacy
-from tests.sources.upstream.vcs.failing_hosts import ssh_that_says
+from tests.sources.upstream.vcs.failing_hosts import LoginHost
 from tests.sources.upstream.vcs.metered_host import LIB, MeteredHost
 from tests.world import WIDGET, open_cluster, wait_offered, wait_until_connected
 
@@ -586,13 +586,18 @@ async def test_dashboard_explains_a_withheld_module(world: World, page: Page) ->
 @pytest.mark.posix("a shell script as SSH")
 @pytest.mark.parametrize("offline", [False, True])
 async def test_git_host_is_tried_when_a_person_looks_and_never_by_a_poll(
-    world: World, page: Page, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, offline: bool
+    world: World,
+    page: Page,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    request: pytest.FixtureRequest,
+    offline: bool,
 ) -> None:
     monkeypatch.setattr(git_hosts, "HOST_TIMEOUT", 600)
-    user = MeteredHost(tmp_path / "host").machine("ada")
-    ssh = tmp_path / "host" / "ssh"
-    working = ssh.read_text()
-    ssh.write_text(ssh_that_says(tmp_path, f"Connection refused {HOSTILE}")["GIT_SSH_COMMAND"])
+    host = LoginHost()
+    request.addfinalizer(host.server_close)
+    host.anonymous, host.text = 503, HOSTILE
+    user = MeteredHost(tmp_path / "host").machine("ada") | host.route("ada:s3cret@")
     count_polls = (
         "return performance.getEntriesByType('resource').filter((item) => item.name.endsWith('live')).length"
     )
@@ -609,10 +614,11 @@ async def test_git_host_is_tried_when_a_person_looks_and_never_by_a_poll(
         polls = page.run(count_polls)
         page.run(SKIP_A_MINUTE)
         await in_thread(page.wait, lambda: page.run(count_polls) > polls + 3)
-        assert (tmp_path / "attempts").read_text() == "\n"
+        assert host.requests == 1
 
-        ssh.write_text(working)
+        host.anonymous = 401
         page.run("document.dispatchEvent(new Event('visibilitychange'))")
         await in_thread(page.wait_text, "github.com is up", "#swarms")
         assert "Git host" not in page.text("#verdict")
+        assert host.logins == []
         assert page.problems() == []

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import os
 import re
-import time
 from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
@@ -189,17 +188,14 @@ class PrivateRoute:
             paths += [module.path for module, _ in self._project.sums.modules if self._patterns.matches(module.path)]
         if not (paths := paths or self._cached_paths()):
             return []
-        from p2pmods.cli.go.git_outage import try_git_hosts
-        from p2pmods.node.control.git_hosts import HOST_TIMEOUT
+        from p2pmods.cli.go.git_outage import find_down_hosts
 
-        started = time.monotonic()
         with waiting("checking the Git host"):
-            reports = try_git_hosts(self._data, paths, self._environ, must_be_current=True)
-        hosts = [report["host"] for report in reports if report["state"] == "down"]
-        if hosts and time.monotonic() - started >= HOST_TIMEOUT:
+            hosts = find_down_hosts(self._data, paths, self._environ)
+        if silent := [host for host, found in hosts.items() if found.is_silent]:
             with suppress(UserError):  # The session has ended, or the node is an older one.
-                self._session.node.post(f"silent-hosts/{self._session.token}", {"hosts": hosts})
-        return hosts
+                self._session.node.post(f"silent-hosts/{self._session.token}", {"hosts": silent})
+        return list(hosts)
 
     def _private_targets(self) -> list[str]:
         targets = () if self._go is None else self._go.targets

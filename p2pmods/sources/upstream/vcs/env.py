@@ -18,7 +18,7 @@ from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.sources.upstream.net.web_routes import ROUTE_VARIABLES
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
 _INHERITED_VARIABLES: Final = (
     "PATH",
@@ -42,7 +42,7 @@ _NO_DETACHING: Final = (("gc.autoDetach", "false"), ("maintenance.autoDetach", "
 # certificates and extra headers are excluded, because they are credentials.
 _GIT_HTTP_KEYS: Final = frozenset(
     {"proxy", "proxyauthmethod", "proxysslcainfo", "sslcainfo", "sslcapath", "sslbackend", "sslverify", "version"}
-    | {"schannelcheckrevoke", "schannelusesslcainfo"}
+    | {"schannelcheckrevoke", "schannelusesslcainfo", "sslversion", "sslcipherlist", "curloptresolve"}
 )
 # Removed from a client's environment: its working directory, GOROOT (the node runs the `go` command from that
 # directory), and the variables that make Git print passwords.
@@ -160,7 +160,19 @@ def read_git_http_config(environ: Mapping[str, str]) -> tuple[tuple[str, str], .
     except (OSError, RuntimeError, subprocess.SubprocessError):
         return ()
     pairs = (line.partition("\n") for line in done.stdout[:MAX_GIT_CONFIG].decode("utf-8", "replace").split("\0"))
-    return tuple((key, value) for key, _, value in pairs if key.rpartition(".")[2].lower() in _GIT_HTTP_KEYS)
+    return git_http_config((key, value) for key, _, value in pairs)
+
+
+def git_http_config(config: Iterable[tuple[str, str]]) -> tuple[tuple[str, str], ...]:
+    """Return those of Git's `http.*` settings that control how repositories are reached."""
+    return tuple((key, value) for key, value in config if key.rpartition(".")[2].lower() in _GIT_HTTP_KEYS)
+
+
+def with_git_options(environ: Mapping[str, str], options: Iterable[tuple[str, str]]) -> dict[str, str]:
+    """Return `environ` with settings as `git -c` passes them on. Every release of Git reads them after all others."""
+    quoted = ("'" + f"{key}={value}".replace("'", "'\\''") + "'" for key, value in options)
+    parameters = filter(None, [environ.get("GIT_CONFIG_PARAMETERS"), *quoted])
+    return {**environ, "GIT_CONFIG_PARAMETERS": " ".join(parameters)}
 
 
 def _git_config(config: Sequence[tuple[str, str]], start: int = 0) -> dict[str, str]:

@@ -242,6 +242,15 @@ _HTTPS_HOST: Final = re.compile(r"""(?:unable to access '|Get ")https://(?:[^/\s
 _CLIENT_ERROR: Final = re.compile(r"(returned error:|reading \S+:) 4[0-9]{2}")
 _SERVER_ERROR: Final = re.compile(r"(returned error:|reading \S+:) 5[0-9]{2}")
 _HOST_SYMPTOM: Final = re.compile(r"remote: |remote error: |ERROR: |read: connection reset|unexpected EOF")
+_PROXY_REFUSAL: Final = re.compile(
+    r"(code|response|returned error:|reading \S+:) 407|Proxy Authentication Required"
+    r"|rejected by the SOCKS5 server|username/password authentication failed"
+)
+
+
+def is_proxy_refusal(failure: UpstreamFailed) -> bool:
+    """Return whether a web proxy has asked for a login, or has rejected one."""
+    return _PROXY_REFUSAL.search(failure.reason) is not None
 
 
 def is_outage(failure: UpstreamFailed) -> bool:

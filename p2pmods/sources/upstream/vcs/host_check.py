@@ -1,109 +1,161 @@
 """Find out quickly whether the Git hosts of some modules are down, by trying one module on each.
 
-Nobody has asked for a login here, so a check goes further than `doctor` to stay unnoticed: it leaves out the SSH keys
-that need a touch. A user who has no other key gets a rejection, which is no outage.
+A check is anonymous unless it is for `p2pmods run`, which must also notice a host that fails only after the login.
+Nobody has asked for that login, so it is read-only, and leaves out the SSH keys that need a touch. It may take long,
+as when a password manager waits for approval. Only an anonymous request can therefore show that a host is silent.
 """
 
 from __future__ import annotations
 
-import re
-import shlex
-import subprocess
+import math
 import tempfile
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import trio
 
+from p2pmods.base.concurrency.race import Attempt, race
+from p2pmods.base.concurrency.subprocesses import LimitExceeded, run_bounded
 from p2pmods.base.errors import describe_error
-from p2pmods.base.system.programs import run_captured
 from p2pmods.go.gocmd.run_go import find_real_go
-from p2pmods.sources.upstream.errors import AccessDenied
-from p2pmods.sources.upstream.vcs.errors import is_outage
-from p2pmods.sources.upstream.vcs.probe import HostProber
+from p2pmods.sources.upstream.errors import AccessDenied, UpstreamNotFound
+from p2pmods.sources.upstream.vcs.anonymous import AnonymousClient, HostState
+from p2pmods.sources.upstream.vcs.env import MAX_GIT_CONFIG
+from p2pmods.sources.upstream.vcs.errors import classify_error, is_outage, is_proxy_refusal
+from p2pmods.sources.upstream.vcs.logins import with_read_only_logins
+from p2pmods.sources.upstream.vcs.probe import list_tags
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Awaitable, Callable, Iterable, Mapping
 
-    from p2pmods.base.reports.status import GitHostReport
-    from p2pmods.sources.upstream.vcs.probe import HostResult
+    from p2pmods.sources.upstream.errors import UpstreamFailed
+    from p2pmods.sources.upstream.vcs.logins import RejectedLogins
 
-_OPENSSH: Final = re.compile(r"(.*[/\\])?ssh(\.exe)?", re.IGNORECASE)
+MAX_HOSTS: Final = 8
+LOGIN_HEAD_START: Final = 1.0  # seconds within which a healthy host needs no anonymous request as well
+LOGIN_TIMEOUT_FACTOR: Final = 3  # A request with a login may take this many times as long as an anonymous one.
 # Every release since OpenSSH 7.5 accepts these. The newer name of the last one is PubkeyAcceptedAlgorithms.
 _UNATTENDED_OPTIONS: Final = "-o BatchMode=yes -o ControlMaster=no -o 'PubkeyAcceptedKeyTypes=-*sk-*'"
+_SLOW_LOGIN: Final = HostState("unknown", "the login takes too long")
 
 
-def first_path_by_host(paths: Iterable[str]) -> dict[str, str]:
-    """Map the host of each module path to the first of its `paths`."""
-    found: dict[str, str] = {}
-    for path in paths:
-        found.setdefault(path.partition("/")[0], path)
-    return found
+def check_hosts(
+    paths: Iterable[str], environ: Mapping[str, str], timeout: float, logins: RejectedLogins | None = None
+) -> dict[str, HostState]:
+    """Return the state of the first hosts in the module `paths`, for a `go` command that has `environ`. Blocks.
 
-
-def check_hosts(paths: Iterable[str], environ: Mapping[str, str], timeout: float) -> list[GitHostReport]:
-    """Return the state of each host in the module `paths`, for a `go` command that has `environ`. Blocks.
-
-    The hosts are tried at the same time, and one that has not responded after `timeout` seconds is down. Pass only
-    paths that `go` would send to their hosts itself.
+    The hosts are tried at the same time, and one that ignores an anonymous request for `timeout` seconds is down.
+    With `logins`, the check also logs in where those allow it. Pass only paths that `go` would send to their hosts.
     """
-    tried = first_path_by_host(paths)
+    tried: dict[str, str] = {}
+    for path in paths:
+        if len(tried) < MAX_HOSTS:
+            tried.setdefault(path.partition("/")[0], path)
     if not tried:
-        return []
-    go = find_real_go(environ)
-    if go is None:
-        return _unknown(tried, "the `go` command was not found")
-    try:
-        with tempfile.TemporaryDirectory(prefix="p2pmods-hosts-", ignore_cleanup_errors=True) as scratch:
-            unattended = _without_security_keys(environ, Path(scratch), timeout)
-            prober = HostProber(go, unattended, Path(scratch), timeout)
-            results = trio.run(prober.probe, tried.values())
-    except OSError as error:
-        return _unknown(tried, describe_error(error))
-    return [_report(result) for result in results]
+        return {}
+    states = dict.fromkeys(tried, HostState("unknown", "the `go` command was not found"))
+    if (go := find_real_go(environ)) is None:
+        return states
+
+    async def check(host: str) -> None:
+        may_log_in = logins is not None and not logins.is_paused(host)
+        try:
+            with tempfile.TemporaryDirectory(prefix="p2pmods-hosts-", ignore_cleanup_errors=True) as scratch:
+                client = AnonymousClient(go, environ, Path(scratch), timeout, logs_in_to_proxy=may_log_in)
+                one = _HostCheck(tried[host], client, go, Path(scratch), timeout * LOGIN_TIMEOUT_FACTOR)
+                states[host] = await (one.with_login() if may_log_in else one.anonymously())
+                if logins is not None and states[host].state == "rejected":
+                    logins.record(host, one.logins_sent)
+        except (OSError, LimitExceeded) as error:
+            states[host] = HostState("unknown", describe_error(error))
+
+    async def check_all() -> None:
+        async with trio.open_nursery() as nursery:
+            for host in tried:
+                nursery.start_soon(check, host)
+
+    trio.run(check_all)
+    return states
 
 
-def _unknown(hosts: Iterable[str], reason: str) -> list[GitHostReport]:
-    return [{"host": host, "state": "unknown", "reason": reason} for host in hosts]
+@dataclass(slots=True)
+class _HostCheck:
+    """The check of the host of module `path`. The methods raise OSError and LimitExceeded."""
 
+    path: str
+    client: AnonymousClient
+    go: Path
+    scratch: Path
+    login_timeout: float
+    logins_sent: int = 1
 
-def _report(result: HostResult) -> GitHostReport:
-    if result.readable:
-        return {"host": result.host, "state": "up", "reason": ""}
-    if not result.failures:
-        return {"host": result.host, "state": "unknown", "reason": "out of time"}
-    (failure,) = result.failures.values()
-    if isinstance(failure, AccessDenied):
-        return {"host": result.host, "state": "rejected", "reason": failure.reason}
-    return {"host": result.host, "state": "down" if is_outage(failure) else "unknown", "reason": failure.reason}
+    async def anonymously(self) -> HostState:
+        found = await self.client.find_repository(self.path)
+        return found if isinstance(found, HostState) else await _try_each(found, self.client.request)
 
+    async def with_login(self) -> HostState:
+        found = await self.client.find_repository(self.path)
+        if isinstance(found, HostState) and found.state in ("down", "rejected"):
+            return found
+        urls = [] if isinstance(found, HostState) else found
+        anonymous = _SLOW_LOGIN
 
-def _without_security_keys(environ: Mapping[str, str], directory: Path, timeout: float) -> Mapping[str, str]:
-    """Return `environ` with options for OpenSSH. Another program may not know them, so it is left as it is."""
-    command = _ssh_command(environ, directory, timeout)
-    if not _is_openssh(command):
-        return environ
-    return {**environ, "GIT_SSH_COMMAND": f"{command} {_UNATTENDED_OPTIONS}"}
+        async def wait_for_silence() -> HostState:
+            nonlocal anonymous
+            anonymous = await _try_each(urls, self.client.request) if urls else _SLOW_LOGIN
+            if not (anonymous.is_silent and anonymous.state == "down"):
+                await trio.sleep_forever()
+            return anonymous
 
+        log_in = partial(_try_each, urls, self._log_in_with_git) if urls else self._log_in_with_go
+        with trio.move_on_after(self.login_timeout):
+            return await race([Attempt(log_in, LOGIN_HEAD_START), Attempt(wait_for_silence)])
+        return replace(anonymous, state="down") if anonymous.is_silent or anonymous.state == "down" else _SLOW_LOGIN
 
-def _is_openssh(command: str) -> bool:
-    """Git runs the command in a POSIX shell, even on Windows."""
-    try:
-        words = shlex.split(command)
-    except ValueError:
-        return False
-    return bool(words and _OPENSSH.fullmatch(words[0]))
-
-
-def _ssh_command(environ: Mapping[str, str], directory: Path, timeout: float) -> str:
-    """Return the SSH command that Git chooses in the empty `directory`, or "" if Git does not say."""
-    if command := environ.get("GIT_SSH_COMMAND"):
-        return command
-    outside_repositories = {**environ, "GIT_CEILING_DIRECTORIES": str(directory.parent)}
-    try:
-        done = run_captured(
-            ["git", "config", "core.sshCommand"], outside_repositories, cwd=directory, timeout=timeout
+    async def _log_in_with_git(self, url: str) -> HostState:
+        """Send the login once. `go` would send it up to five times."""
+        env = with_read_only_logins(await self._unattended(self.client.git_environment(url)))
+        done = await run_bounded(
+            ["git", "ls-remote", "origin", "HEAD"],
+            cwd=self.scratch,
+            env=env,
+            timeout=math.inf,
+            max_output=MAX_GIT_CONFIG,
+            allow_daemons=True,  # such as git-credential-cache--daemon
         )
-    except (OSError, subprocess.SubprocessError):
-        return ""
-    return done.stdout.decode("utf-8", "replace").strip() or shlex.quote(environ.get("GIT_SSH") or "ssh")
+        if done.status == 0:
+            return HostState("up")
+        failure = classify_error(done.stderr.decode("utf-8", "replace"), str(self.scratch), environ=env)
+        if isinstance(failure, UpstreamNotFound):  # GitLab names a repository in a subgroup only after a login.
+            return await self._log_in_with_go()
+        return _judge(failure)
+
+    async def _log_in_with_go(self) -> HostState:
+        self.logins_sent = 2  # `go` repeats a request that was refused.
+        environ = await self._unattended(self.client.git_environment(None))
+        failure = await list_tags(self.go, self.path, environ, self.scratch, timeout=math.inf)
+        return HostState("up") if failure is None else _judge(failure)
+
+    async def _unattended(self, environ: dict[str, str]) -> dict[str, str]:
+        """Return `environ` with options for OpenSSH. Another program may not know them, so it is left as it is."""
+        command = await self.client.openssh_command(environ)
+        return environ if command is None else environ | {"GIT_SSH_COMMAND": f"{command} {_UNATTENDED_OPTIONS}"}
+
+
+async def _try_each(urls: list[str], request: Callable[[str], Awaitable[HostState]]) -> HostState:
+    """Try the URLs of one repository in turn, as `go` does. Its host is down only if they all are."""
+    results = []
+    for url in urls:
+        results.append(await request(url))
+        if results[-1].state == "up":
+            return results[-1]
+    return min(results, key=lambda result: (result.state != "rejected", result.state == "down", not result.is_silent))
+
+
+def _judge(failure: UpstreamFailed) -> HostState:
+    """Return what the failure of a request with a login shows."""
+    if isinstance(failure, AccessDenied) or is_proxy_refusal(failure):
+        return HostState("rejected", failure.reason)
+    return HostState("down" if is_outage(failure) else "unknown", failure.reason)

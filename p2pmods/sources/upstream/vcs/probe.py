@@ -1,7 +1,8 @@
 """Try whether the user's `go` command can read the repositories of some modules.
 
 A module's path does not say where Git connects or how it logs in. So each probe has `go` itself list the module's
-tags, in the user's environment but with a temporary module cache. It has no terminal, and never prompts.
+tags, in the user's environment but with a temporary module cache. It has no terminal, never prompts, and never
+stores or erases a login.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from p2pmods.base.errors import describe_error
 from p2pmods.sources.upstream.errors import Unreachable, UpstreamFailed, UpstreamUnavailable
 from p2pmods.sources.upstream.vcs.env import client_go_environment, without_prompts
 from p2pmods.sources.upstream.vcs.errors import SOURCE, classify_error
+from p2pmods.sources.upstream.vcs.logins import with_read_only_logins
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -41,15 +43,11 @@ class HostResult:
 
 
 class HostProber:
-    """Runs `go` with the settings and credentials in `environ`, and lets it write only under `scratch`.
+    """Runs `go` with the settings and credentials in `environ`, and lets it write only under `scratch`."""
 
-    `timeout` replaces PROBE_TIMEOUT.
-    """
-
-    def __init__(self, go: Path, environ: Mapping[str, str], scratch: Path, timeout: float | None = None) -> None:
+    def __init__(self, go: Path, environ: Mapping[str, str], scratch: Path) -> None:
         self._go = go
-        self._timeout = PROBE_TIMEOUT if timeout is None else timeout
-        self._environ = without_prompts(environ)
+        self._environ = environ
         self._scratch = scratch
         self._limiter = trio.CapacityLimiter(_MAX_PROBES)
 
@@ -81,36 +79,40 @@ class HostProber:
             async with self._limiter:
                 if result.failures or trio.current_time() >= deadline:
                     return
-                try:
-                    await self._list_tags(path)
-                except UpstreamFailed as error:
-                    result.failures[path] = error
-                else:
+                failure = await list_tags(self._go, path, self._environ, self._scratch, timeout=PROBE_TIMEOUT)
+                if failure is None:
                     result.readable += 1
+                else:
+                    result.failures[path] = failure
 
-    async def _list_tags(self, path: str) -> None:
-        """Raise UpstreamFailed unless `go` can list the tags of module `path`."""
-        try:
-            directory = self._new_module()
-            done = await run_bounded(
-                # Without `-retracted`, `go` would also fetch the latest version to read its go.mod.
-                [self._go, "list", "-m", "-versions", "-retracted", "--", path],
-                cwd=directory,
-                env=client_go_environment(directory, self._environ),
-                timeout=self._timeout,
-                max_output=_MAX_OUTPUT,
-                allow_daemons=True,  # such as git-credential-cache--daemon
-            )
-        except LimitExceeded as error:
-            raise Unreachable(SOURCE, str(error)) from error
-        except OSError as error:
-            raise UpstreamUnavailable(SOURCE, f"cannot start `go`: {describe_error(error)}") from error
-        if done.status != 0 or not done.stdout:
-            raise classify_error(done.stderr.decode("utf-8", "replace"), str(directory), environ=self._environ)
 
-    def _new_module(self) -> Path:
-        """Return a new directory, whose go.mod keeps `go` from finding a project above it."""
-        directory = Path(tempfile.mkdtemp(dir=self._scratch))
-        (directory / "tmp").mkdir()
-        (directory / "go.mod").write_text("module probe\n\ngo 1.17\n")
-        return directory
+async def list_tags(
+    go: Path, path: str, environ: Mapping[str, str], scratch: Path, *, timeout: float
+) -> UpstreamFailed | None:
+    """Let `go` list the tags of module `path` with the logins in `environ`, and return its failure, if any."""
+    try:
+        directory = new_module(scratch)
+        done = await run_bounded(
+            # Without `-retracted`, `go` would also fetch the latest version to read its go.mod.
+            [go, "list", "-m", "-versions", "-retracted", "--", path],
+            cwd=directory,
+            env=client_go_environment(directory, with_read_only_logins(without_prompts(environ))),
+            timeout=timeout,
+            max_output=_MAX_OUTPUT,
+            allow_daemons=True,  # such as git-credential-cache--daemon
+        )
+    except LimitExceeded as error:
+        return Unreachable(SOURCE, str(error))
+    except OSError as error:
+        return UpstreamUnavailable(SOURCE, f"cannot start `go`: {describe_error(error)}")
+    if done.status != 0 or not done.stdout:
+        return classify_error(done.stderr.decode("utf-8", "replace"), str(directory), environ=environ)
+    return None
+
+
+def new_module(scratch: Path) -> Path:
+    """Return a new directory, whose go.mod keeps `go` from finding a project above it. Raises OSError."""
+    directory = Path(tempfile.mkdtemp(dir=scratch))
+    (directory / "tmp").mkdir()
+    (directory / "go.mod").write_text("module probe\n\ngo 1.17\n")
+    return directory

@@ -20,6 +20,7 @@ from p2pmods.node.control import git_hosts
 from p2pmods.store.datadir.fs import remove_tree
 from simulations.virtual.git_repos import GitHost, git
 from tests.scripts import require_git
+from tests.sources.upstream.vcs.failing_hosts import LoginHost
 
 pytestmark = [pytest.mark.slow, pytest.mark.go, pytest.mark.posix("shell scripts")]
 
@@ -28,7 +29,6 @@ TOOL = f"{LIB}/cmd/tool"
 _SSH = """
 echo >> {root}/attempts
 [ -e {root}/down ] && echo 'ssh: connect to host github.com port 22: Connection refused' >&2 && exit 255
-[ -e {root}/silent ] && cat >/dev/null && exit 255
 for command; do :; done
 exec sh -c "$command"
 """
@@ -189,13 +189,13 @@ async def test_a_host_that_hangs_after_connecting_is_not_tried_again(ada, monkey
     if has_team:
         await join_team(ada)
     monkeypatch.setattr(git_hosts, "HOST_TIMEOUT", 1)
-    (ada.host.root / "silent").touch()
     remove_tree(ada.module_cache)
-    before = ada.count_connections()
-    result = await ada.script(f"go get {TOOL}@latest")
+    with LoginHost() as silent:
+        silent.anonymous = None
+        result = await ada.script(f"go get {TOOL}@latest", **silent.route())
     assert result.status == 0, result.err
     if not has_team:  # A team's node also contacts the host for itself, but the command has not waited for that.
-        assert ada.count_connections() <= before + 1
+        assert silent.requests <= 2, "the check makes one request that may log in, and an anonymous one"
 
 
 async def test_the_users_own_exec_flag_is_kept(ada):

@@ -13,8 +13,10 @@ from pathlib import Path
 import pytest
 
 from p2pmods.sources.upstream.vcs import probe
+from p2pmods.sources.upstream.vcs.logins import RejectedLogins
 from tests.cli.commands.machines import succeeds
 from tests.cli.runner import p2pmods_in_process
+from tests.sources.upstream.vcs.failing_hosts import LoginHost, saved_login
 from tests.sources.upstream.vcs.metered_host import LIB, MODULES, MeteredHost, go
 
 pytestmark = [pytest.mark.slow, pytest.mark.go, pytest.mark.posix("a shell script as SSH")]
@@ -120,6 +122,21 @@ def test_a_rejected_login_is_not_repeated_for_each_module(user, web_host):
     write_go_mod(Path(user["HOME"]), LIB)
     doctor(environ)
     assert for_all_modules == len(web_host.logins) > 0
+
+
+@pytest.mark.parametrize("status", [200, 401])
+def test_a_login_is_neither_stored_nor_erased_and_a_good_one_ends_the_pause(user, status):
+    data = Path(user["P2PMODS_DATA"])
+    data.mkdir(mode=0o700)
+    RejectedLogins(data).record("github.com", 3)
+    write_go_mod(Path(user["HOME"]), LIB)
+    with LoginHost() as web:
+        web.after_login = status
+        calls = saved_login(Path(user["HOME"]), web)
+        (row,) = doctor(user | web.route())
+    assert row["severity"] == ("passed" if status == 200 else "failed")
+    assert set(calls.read_text().split()) == {"get"}
+    assert RejectedLogins(data).is_paused("github.com") == (status == 401)
 
 
 def test_the_user_is_never_prompted(user, web_host, tmp_path):

@@ -11,7 +11,7 @@ import pytest
 
 from p2pmods.node.control import git_hosts
 from tests.cli.commands.machines import create_team, succeeds
-from tests.sources.upstream.vcs.failing_hosts import ssh_that_says
+from tests.sources.upstream.vcs.failing_hosts import LoginHost, saved_login
 from tests.sources.upstream.vcs.metered_host import LIB, MeteredHost, go
 
 pytestmark = [
@@ -22,39 +22,32 @@ pytestmark = [
 ]
 
 DOWN = "your Git host github.com is down"
-REFUSED = "ssh: connect to host github.com port 22: Connection refused"
 TEAM = ("--private", "github.com/corp", "--private-via")
 
 
 class Desk:
     """A project that imports LIB, and the shells of a user for whom its host is `up` or `down`."""
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, web: LoginHost) -> None:
+        self.web = web
         self.root = root
         self.host = MeteredHost(root / "host")
         self.user = self.host.machine("ada", GOPRIVATE="github.com/corp")
         self.project = Path(self.user["HOME"])
         (self.project / "app.go").write_text(f'package app\nimport _ "{LIB}/p"\n')
         self.up = {**self.host.extra_env, "GOMODCACHE": self.user["GOMODCACHE"], "TOKEN": "t0ken"}
-        self.down = self.failing(REFUSED)
-
-    def failing(self, message: str) -> dict[str, str]:
-        return self.up | ssh_that_says(self.root, message)
-
-    def take_attempts(self) -> int:
-        """Return the number of connections to the failing host since the last call."""
-        log = self.root / "attempts"
-        attempts = len(log.read_text().splitlines())
-        log.write_text("")
-        return attempts
+        self.down = self.up | web.route("ada:s3cret@")
+        web.anonymous = 503
 
 
 @pytest.fixture
 async def desk(tmp_path, monkeypatch):
     monkeypatch.setattr(git_hosts, "HOST_TIMEOUT", 600)
-    desk = Desk(tmp_path)
-    await go(desk.user, "mod", "tidy")
-    return desk
+    with LoginHost() as web:
+        desk = Desk(tmp_path, web)
+        await go(desk.user, "mod", "tidy")
+        yield desk
+    assert web.logins == []
 
 
 @pytest.fixture
@@ -70,12 +63,13 @@ async def test_status_leads_with_the_outage_anywhere_until_it_ends(ann, desk):
     assert "Git host" not in await succeeds(ann, "status", cwd=desk.root, **desk.down), "no project is known"
     first, hint, *_ = (await succeeds(ann, "status", cwd=desk.project, **desk.down)).splitlines()
     assert DOWN in first
-    assert "Connection refused" in first
+    assert "503" in first
     assert "p2pmods run --` before" in hint
 
     await succeeds(ann, "projects", "add", desk.project, **desk.up)
     assert DOWN in await succeeds(ann, "status", "--verbose", cwd=desk.root, **desk.down)
-    healthy = await succeeds(ann, "status", cwd=desk.root, **desk.up)
+    desk.web.anonymous = 401
+    healthy = await succeeds(ann, "status", cwd=desk.root, **desk.down)
     assert "github.com is up" in healthy
     assert "run --" not in healthy
     projects = json.loads(await succeeds(ann, "projects", "--json"))["projects"]
@@ -113,7 +107,7 @@ async def test_nothing_is_tried_for_a_script_or_a_user_who_does_not_need_the_hos
     assert "Git host" not in await succeeds(ann, "status", cwd=desk.project, **desk.down)
     await succeeds(ann, "off")
     assert "Git host" not in await succeeds(ann, "status", cwd=desk.project, **desk.down, GOPRIVATE="github.com")
-    assert desk.take_attempts() == 0
+    assert desk.web.requests == 0
 
 
 async def test_nothing_is_tried_if_the_node_was_started_offline(machine, desk):
@@ -121,32 +115,23 @@ async def test_nothing_is_tried_if_the_node_was_started_offline(machine, desk):
     await ann.go_env("-w", "GOPRIVATE=github.com/corp")
     await ann.set_up("on", P2PMODS_OFFLINE="true")
     await succeeds(ann, "status", cwd=desk.project, **desk.down)
-    assert desk.take_attempts() == 0
+    assert desk.web.requests == 0
 
 
 async def test_nothing_is_tried_on_the_node_route(machine, desk):
     ann = machine()
     await create_team(ann, *TEAM, "node")
     assert "Git host" not in await succeeds(ann, "status", cwd=desk.project, **desk.down)
-    assert desk.take_attempts() == 0
+    assert desk.web.requests == 0
 
 
-async def test_a_rejected_login_is_no_outage_and_is_not_repeated(ann, desk):
-    rejecting = desk.failing("git@github.com: Permission denied (publickey).")
-    for _ in range(2):
-        output = await succeeds(ann, "status", cwd=desk.project, **rejecting)
-        assert "github.com could not be checked" in output
-        assert DOWN not in output
-    assert DOWN not in await succeeds(ann, "check", desk.project, **rejecting)
-    assert desk.take_attempts() == 1
-
-
-@pytest.mark.parametrize(
-    "content", ["{", '[{"report": {"host": "github.com", "state": "x", "reason": ""}, "at": 1e12, "load": 1e99}]']
-)
-async def test_a_damaged_record_of_checks_hides_no_outage(ann, desk, content):
-    (ann.data / "git-hosts.json").write_text(content)
-    assert DOWN in await succeeds(ann, "status", cwd=desk.project, **desk.down)
+async def test_a_host_that_asks_for_a_login_is_up_and_gets_none(ann, desk):
+    desk.web.anonymous = desk.web.after_login = 401
+    calls = saved_login(desk.project, desk.web)
+    shell = desk.up | desk.web.route() | {"GIT_CONFIG_GLOBAL": str(desk.project / ".gitconfig")}
+    assert "github.com is up" in await succeeds(ann, "status", cwd=desk.project, **shell)
+    assert DOWN not in await succeeds(ann, "check", desk.project, **shell)
+    assert calls.read_text() == ""
 
 
 async def test_a_newcomer_who_follows_the_advice_of_join_builds_in_an_outage(machine, desk):
