@@ -21,6 +21,7 @@ from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.proxy.outage_probe import OutageProbe
 from p2pmods.sources.upstream.vcs.client import VersionControl
 from p2pmods.sources.upstream.vcs.errors import InternalHostGuard
+from p2pmods.sources.upstream.vcs.logins import RejectedLogins
 from p2pmods.store.datadir.layout import Layout
 
 if TYPE_CHECKING:
@@ -74,6 +75,7 @@ def build_upstream(context: NodeContext, core: CoreParts) -> UpstreamParts:
         node_url=lambda: f"{context.url}/{core.sessions.own_token}" if config.needs_token else context.url,
         clones=Layout(config.data).clones,
         max_clone_bytes=partial(_max_clone_bytes, context),
+        rejected_logins=RejectedLogins(config.data),
     )
     client = Upstream(core.privacy, client=proxy, vcs=vcs, reachability=reachability)
     return UpstreamParts(client=client, proxy=proxy, vcs=vcs, clock=CheckedClock(client.statistics))

@@ -19,6 +19,7 @@ import trio
 from p2pmods.base.concurrency.race import Attempt, race
 from p2pmods.base.concurrency.request_context import fail_fast_timeout, is_fail_fast
 from p2pmods.base.concurrency.subprocesses import Completed, LimitExceeded, run_bounded
+from p2pmods.base.concurrency.waiting_clients import abandon_unless_needed, current_waiters
 from p2pmods.base.errors import MalformedData, UserError
 from p2pmods.base.system.files import open_for_reading
 from p2pmods.go.gocmd.run_go import go_in_goroot
@@ -28,6 +29,7 @@ from p2pmods.go.gomod.paths import TOOLCHAIN_PATH, check_path
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.go.gomod.version_list import format_list
 from p2pmods.sources.upstream.errors import (
+    Abandoned,
     InvalidImportPath,
     Unreachable,
     Unresponsive,
@@ -58,7 +60,8 @@ from p2pmods.sources.upstream.vcs.errors import (
 )
 from p2pmods.sources.upstream.vcs.git_wrapper import Event, override_for_go, take_event, wrap_git
 from p2pmods.sources.upstream.vcs.handover import Handovers, offer_handover
-from p2pmods.sources.upstream.vcs.refusals import Refusals
+from p2pmods.sources.upstream.vcs.logins import with_read_only_logins
+from p2pmods.sources.upstream.vcs.refusals import Refusals, is_login_rejected
 from p2pmods.sources.upstream.vcs.routes import InspectionQueue, RouteFinder
 from p2pmods.sources.upstream.vcs.stalls import record_process, unless_stalled
 from p2pmods.sources.upstream.vcs.tag_hashes import TagHashes, format_reuse, parse_downloads
@@ -71,6 +74,7 @@ if TYPE_CHECKING:
     from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
     from p2pmods.sources.upstream.proxy.host_liveness import HostChecker
     from p2pmods.sources.upstream.sink import Sink
+    from p2pmods.sources.upstream.vcs.logins import RejectedLogins
 
 _MAX_OUTPUT: Final = 8 << 20  # bytes; more than the version list of the largest repository
 _READ_SIZE: Final = 1 << 20
@@ -125,6 +129,7 @@ class VersionControl:
         node_url: Callable[[], str] = lambda: "",
         clones: Path | None = None,
         max_clone_bytes: Callable[[], float] = lambda: math.inf,
+        rejected_logins: RejectedLogins | None = None,
     ) -> None:
         """`go` is the node's own `go` command, or None if there is none.
 
@@ -132,7 +137,7 @@ class VersionControl:
         Go's settings from an environment. It is called in a thread, once per environment. `host_checker` detects an
         unresponsive host, which Git would wait a long time for. `node_url` returns the URL of the node's module
         proxy, which serves toolchains. `clones` is the directory for the lasting clones, and `max_clone_bytes`,
-        which may block, returns how large it may be now.
+        which may block, returns how large it may be now. `rejected_logins` pauses the runs that no command needs.
         """
         self._go = go
         self._import_tags = ImportTags(limits.checkout_idle_timeout)
@@ -150,6 +155,7 @@ class VersionControl:
         self._host_checker = host_checker
         self._web_routes = WebRoutes(self._environ) if host_checker is None else host_checker.web_routes
         self._refusals: WeakKeyDictionary[ClientEnvironment, Refusals] = WeakKeyDictionary()
+        self._rejected_logins = rejected_logins
         self._handovers = Handovers()
         self._inspections = InspectionQueue(reachability)
         self._settings: Mapping[str, str] | None = None
@@ -234,13 +240,16 @@ class VersionControl:
             return {}
         if self._refusals_of(client_env).includes_host_of(modules[0].path):
             return {}
+        if await self._is_login_paused(modules[0].path, client_env):
+            return {}
         reference = self._clones_for(client_env, settings)
         async with self._checkouts.use_once(modules[0].path) as checkout:
             if client_env is None:
                 checkout.web_route = (await self._routes_to(_site_of(checkout.path)))[0]
             with suppress(OSError, LimitExceeded):
                 (checkout.work_dir / "origins").write_text(format_reuse(origins))
-                env = self._environment(checkout, client_env, settings) | _NO_DIALOGS
+                env = with_read_only_logins(self._environment(checkout, client_env, settings)) | _NO_DIALOGS
+                env["P2PMODS_GIT_ON_REFUSAL"] = "stop"
                 result = await run_bounded(
                     [go, "mod", "download", "-json", "-reuse=origins", *map(str, modules)],
                     cwd=checkout.work_dir,
@@ -251,6 +260,8 @@ class VersionControl:
                     low_priority=True,
                     stop_gently=True,
                 )
+                if take_event(checkout.directory, Event.REFUSED) or is_login_rejected(result):
+                    await self._record_rejection(checkout.path, client_env)
                 return parse_downloads(result.stdout, modules)
         return {}
 
@@ -346,6 +357,7 @@ class VersionControl:
             (checkout.work_dir / "go.mod").write_text(f"module probe\ngo 1.16\nreplace {checkout.path} => ./none\n")
             arguments = ["list", "-m", "-versions", "-retracted", checkout.path]
             async with self._limiter if client_env is None else client_env.limiter:
+                await self._spare_rejected_login(checkout.path, client_env)
                 return (await self._run_process(checkout, client_env, arguments, None)).status == 0
         return False
 
@@ -358,6 +370,7 @@ class VersionControl:
     ) -> Completed:
         host, reachability = _authority_for(checkout.path), self._reachability_for(checkout.path, client_env)
         async with self._limiter if client_env is None else client_env.limiter:
+            await self._spare_rejected_login(checkout.path, client_env)
             started = trio.current_time()
             self._check_reachable(reachability, checkout.path)
             self.runs += 1
@@ -482,6 +495,8 @@ class VersionControl:
         if go is None:
             raise UpstreamUnavailable(SOURCE, _NO_GO)
         env = self._environment(checkout, client_env, settings)
+        if not (is_needed := _is_needed_by_command()):
+            env = with_read_only_logins(env)
         routes = RouteFinder(checkout.path.partition("/")[0], env, is_insecure=_is_insecure(checkout.path, settings))
         wrapped = self._with_git_wrapper(env, checkout, client_env)
         has_script = wrapped != env
@@ -514,11 +529,39 @@ class VersionControl:
                 await check_clone(checkout, result.stdout, env)
             return result
 
-        run = partial(self._refusals_of(client_env).run, checkout, run_once)
+        refusals = self._refusals_of(client_env)
+        was_refused = refusals.includes_host_of(checkout.path)
         try:
-            return await self._run_watched(run, routes, checkout)
+            result = await self._run_watched(partial(refusals.run, checkout, run_once), routes, checkout)
         except OSError as error:
             raise UpstreamUnavailable(SOURCE, f"cannot start {go}: {error.strerror}") from error
+        is_unconfirmed = (checkout.directory / Event.UNCONFIRMED).exists()
+        if refusals.includes_host_of(checkout.path) or is_login_rejected(result):
+            if not (is_needed or was_refused):
+                await self._record_rejection(checkout.path, client_env)
+        elif result.status == 0 and not is_unconfirmed and (logins := self._logins_for(checkout.path, client_env)):
+            await trio.to_thread.run_sync(logins.forget, _site_of(checkout.path).host)
+        return result
+
+    def _logins_for(self, path: str, client_env: ClientEnvironment | None) -> RejectedLogins | None:
+        """Return the record of rejections if a run for module `path` is likely to log in."""
+        may_log_in = self._may_use_credentials if client_env is None else client_env.applies_to(path)
+        return self._rejected_logins if may_log_in else None
+
+    async def _is_login_paused(self, path: str, client_env: ClientEnvironment | None) -> bool:
+        logins = self._logins_for(path, client_env)
+        return logins is not None and await trio.to_thread.run_sync(logins.is_paused, _site_of(path).host)
+
+    async def _record_rejection(self, path: str, client_env: ClientEnvironment | None) -> None:
+        if (logins := self._logins_for(path, client_env)) is not None:
+            await trio.to_thread.run_sync(logins.record, _site_of(path).host)
+
+    async def _spare_rejected_login(self, path: str, client_env: ClientEnvironment | None) -> None:
+        """Raise Abandoned for a run that no command needs if the host has recently rejected such a run."""
+        if _is_needed_by_command() or not await self._is_login_paused(path, client_env):
+            return
+        if abandon_unless_needed():
+            raise Abandoned(SOURCE, "not requested, because the login was rejected")
 
     def _refusals_of(self, client_env: ClientEnvironment | None) -> Refusals:
         """Return the refusals of the client's command if it is known, or else those of one run."""
@@ -674,6 +717,12 @@ def _left_to_command() -> Iterator[None]:
         if (client_env := current_client_env()) is not None and client_env.runs_vcs_itself:
             raise UpstreamNotFound(SOURCE, error.reason) from error
         raise
+
+
+def _is_needed_by_command() -> bool:
+    """Return whether `go` alone would contact the host too, unlike for a guess or a check afterward."""
+    waiters = current_waiters()
+    return waiters is not None and waiters.is_needed()
 
 
 def _is_known_silent(path: str, client_env: ClientEnvironment) -> bool:

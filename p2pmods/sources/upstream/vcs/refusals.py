@@ -12,6 +12,8 @@ import re
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.sources.upstream.errors import LoginRejected
+from p2pmods.sources.upstream.vcs.errors import classify_error, is_proxy_refusal
 from p2pmods.sources.upstream.vcs.git_wrapper import Event, take_event
 
 if TYPE_CHECKING:
@@ -21,6 +23,14 @@ if TYPE_CHECKING:
     from p2pmods.sources.upstream.vcs.checkouts import Checkout
 
 _REFUSED_DISCOVERY: Final = re.compile(rb"\?go-get=1: 40[13] ")
+
+
+def is_login_rejected(result: Completed) -> bool:
+    """Return whether a run of `go` has failed because the host or a web proxy rejected its login."""
+    if result.status == 0:
+        return False
+    failure = classify_error((result.stdout + result.stderr).decode("utf-8", "replace"), "…")
+    return isinstance(failure, LoginRejected) or is_proxy_refusal(failure)
 
 
 @dataclass(slots=True)
