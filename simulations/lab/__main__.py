@@ -216,10 +216,15 @@ def _day(options: argparse.Namespace, base: Path) -> int:
     parts = _chosen(options.only, {name: name for name in ("twin", "outage")})
     plan = replace(plan, episodes=plan.episodes if "twin" in parts else (), has_outage="outage" in parts)
     plan = replace(plan, via=Via(options.private_via))
+    if options.users:
+        users = {user.value: user for user in User if user is not User.GO_ALONE}
+        plan = replace(plan, users=_chosen(options.users, users))
+    seeds = range(options.seed, options.seed + options.days)
     if options.tasks:
-        plan = replace(plan, tasks=_chosen(options.tasks, {name: name for name in day_runner.task_names(plan.via)}))
+        tasks = {name: name for name in day_runner.task_names(plan, seeds)}
+        plan = replace(plan, tasks=_chosen(options.tasks, tasks))
     days = []
-    for day in day_runner.run_days(plan, base, range(options.seed, options.seed + options.days), options.jobs):
+    for day in day_runner.run_days(plan, base, seeds, options.jobs):
         print(day.describe(), flush=True)
         days.append(day)
     print(
@@ -467,9 +472,14 @@ def _parser() -> argparse.ArgumentParser:
         ("--failures", git_down.FAILURES),
         ("--paths", git_down.PATHS),
         ("--transports", git_down.TRANSPORTS),
-        ("--users", User),
     ):
         add(flag, metavar="KIND,…", help=f"use these in `day --only git-down`: {', '.join(names)} (default: all)")
+    add(
+        "--users",
+        metavar="KIND,…",
+        help=f"use these in `day --only git-down`: {', '.join(User)} (default: all);"
+        " in other days, the seeds take them in turn, instead of --private-via",
+    )
     add("--real", action="store_true", help="use real modules in `day`, `workshop` or `crowd`, not generated ones")
     add("--laptops", metavar="KIND,…", help=f"use these laptops in `workshop`: {', '.join(Laptop)} (default: all)")
     add("--students", type=int, default=30, metavar="N", help="run N students in `crowd` (default: %(default)s)")

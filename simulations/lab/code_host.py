@@ -25,6 +25,7 @@ INSECURE_PORT: Final = 80
 LOGIN: Final = "Basic " + b64encode(b"me:secret").decode()  # For the repositories under `closed`.
 DELAY_FILE: Final = "delay"  # If DIRECTORY has this file, each response takes the number of seconds in it.
 UNAVAILABLE_FILE: Final = "unavailable"  # If DIRECTORY has this file, each response has the status 503.
+BROKEN_GIT_FILE: Final = "broken-git"  # Like UNAVAILABLE_FILE, but pages and logins still work.
 REQUESTS_FILE: Final = "requests"  # If DIRECTORY has this file, the client's address is added for each request.
 _PATH_ELEMENTS: Final = 3  # Elements in a repository's path: host, owner and name.
 
@@ -60,7 +61,7 @@ class GitHandler(BaseHTTPRequestHandler):
             with requests.open("a") as file:
                 file.write(f"{self.client_address[0]}\n")
         if (self.server.repositories / UNAVAILABLE_FILE).exists():
-            self._respond(503, {"Content-Type": "text/html", "Connection": "close"}, b"<!DOCTYPE html>")
+            self._respond_unavailable()
             return False
         return True
 
@@ -92,6 +93,9 @@ class GitHandler(BaseHTTPRequestHandler):
 
     def _git(self, path: str, query: str) -> None:
         """Respond through the CGI program `git http-backend`."""
+        if (self.server.repositories / BROKEN_GIT_FILE).exists():
+            self._respond_unavailable()
+            return
         environ = {
             "PATH": os.environ["PATH"],
             "GIT_PROJECT_ROOT": str(self.server.repositories / self.headers["Host"]),
@@ -109,6 +113,9 @@ class GitHandler(BaseHTTPRequestHandler):
         head, _, output = done.stdout.partition(b"\r\n\r\n")
         fields = dict(line.split(": ", 1) for line in head.decode("latin-1").split("\r\n") if ": " in line)
         self._respond(int(fields.pop("Status", "200").split()[0]), fields, output)
+
+    def _respond_unavailable(self) -> None:
+        self._respond(503, {"Content-Type": "text/html", "Connection": "close"}, b"<!DOCTYPE html>")
 
     def _respond(self, status: int, fields: dict[str, str], body: bytes) -> None:
         if (delay := self.server.repositories / DELAY_FILE).exists():

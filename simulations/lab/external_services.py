@@ -21,6 +21,8 @@ if TYPE_CHECKING:
     from simulations.lab.netns import Lab
 
 CODE_HOST: Final = "code.lab.example"
+MODULE_PROXY_HOST: Final = "artifacts.lab.example"  # A corporate proxy on the same machine.
+CERTIFICATE_FILE: Final = "host.pem"
 # Reserved (RFC 7535) but globally routable, because a node does not contact a code host on an internal network.
 _ADDRESS: Final = "192.31.196.1"
 NETNS_CONFIG: Final = Path("/etc/netns")  # `ip netns exec NAME` mounts the files in this directory's NAME over /etc.
@@ -51,10 +53,10 @@ def running_code_host(lab: Lab, base: Path, environ: Mapping[str, str]) -> Itera
     """Serve `base`/repositories. Yield the process, and the variables that make programs trust it."""
     base.mkdir(parents=True)
     authority = trustme.CA()
-    certificate = authority.issue_cert(CODE_HOST, github.GITHUB)
+    certificate = authority.issue_cert(CODE_HOST, github.GITHUB, MODULE_PROXY_HOST)
     authority.cert_pem.write_to_path(str(base / "ca.pem"))
-    certificate.private_key_and_cert_chain_pem.write_to_path(str(base / "host.pem"))
-    arguments = [github.__name__, str(base / "repositories"), str(base / "host.pem")]
+    certificate.private_key_and_cert_chain_pem.write_to_path(str(base / CERTIFICATE_FILE))
+    arguments = [github.__name__, str(base / "repositories"), str(base / CERTIFICATE_FILE)]
     command = lab.upstream.command(*python("-m", *arguments))
     with Child(command, directory=ROOT, environ=environ, deadline=PROCESS_TIMEOUT) as host:
         host.read_line("ready")

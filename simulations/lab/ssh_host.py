@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed, Child
-from simulations.lab.code_host import DELAY_FILE, REQUESTS_FILE, UNAVAILABLE_FILE
+from simulations.lab.code_host import BROKEN_GIT_FILE, DELAY_FILE, REQUESTS_FILE, UNAVAILABLE_FILE
 from simulations.lab.machines import PROCESS_TIMEOUT, wait_until
 from simulations.lab.netns import COMMAND_TIMEOUT
 
@@ -38,7 +38,7 @@ KexAlgorithms curve25519-sha256
 # SSH does not say which host the client means, so an owner's name must be unique among the hosts.
 _SESSION: Final = f"""\
 test ! -e {REQUESTS_FILE} || echo ${{SSH_CLIENT%% *}} >>{REQUESTS_FILE}
-if test -e {UNAVAILABLE_FILE}; then
+if test -e {UNAVAILABLE_FILE} || test -e {BROKEN_GIT_FILE}; then
     echo "ERROR: Service unavailable." >&2
     exit 1
 fi

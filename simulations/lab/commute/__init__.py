@@ -2,5 +2,5 @@
 
 Start with `runner.py`. `itinerary.py` generates the moves, `network.py` makes them on the machines of `day`, and
 `oracle.py` says what the nodes owe in each topology. `commuter.py` runs commands beside a twin, `modules.py` has
-their modules, and `web_proxy.py` is the office's only way to the internet.
+their modules, and a web proxy is the office's only way to the internet.
 """

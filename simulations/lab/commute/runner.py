@@ -23,11 +23,11 @@ from simulations.lab.commute.itinerary import random_itinerary
 from simulations.lab.commute.modules import Modules, Size, write_public_modules
 from simulations.lab.commute.network import install_busctl, open_networks
 from simulations.lab.commute.oracle import CONNECT_TIMEOUT, MAX_METERED_RATIO, Oracle, Pair, Rule
-from simulations.lab.commute.web_proxy import running_web_proxy
 from simulations.lab.day.company import Conventions, Via
 from simulations.lab.day.site import Programs, copy_checkout, copy_go, open_site
 from simulations.lab.day.trouble import OUTAGES, Server, Trouble
 from simulations.lab.machines import wait_until
+from simulations.lab.password_proxies import running_web_proxy
 from simulations.lab.workstation import TEAM, find_invite
 from simulations.lab.year.oracle import Origin
 
@@ -101,7 +101,9 @@ def run_week(plan: Plan, base: Path, seed: int, steps: Sequence[Moves]) -> Week:
         running_web_proxy(site.lab.router) as web_proxy,
         ExitStack() as stack,
     ):
-        members = {name: stack.enter_context(closing(Commuter(site, name, web_proxy))) for name in names}
+        members = {
+            name: stack.enter_context(closing(Commuter(site, name, web_proxy.url_with_password))) for name in names
+        }
         return _Run(site, members, seed).play(steps)
 
 

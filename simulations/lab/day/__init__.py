@@ -9,6 +9,9 @@ gives that member more work, with the repositories of `monorepo.py` and the faul
 typos, expired logins and the like, with the repositories of `library.py`. `cache_work.py` adds moved tags, hotfixes
 and deleted caches.
 
+`side_effects.py` adds the events in which p2pmods could do harm unnoticed, and `side_effect_rules.py` judges them.
+`login_use.py`, `environments.py` and `leftovers.py` observe the logins, the programs under `run` and the disk.
+
 `git_down/` is a part of its own, in which only the Git host fails.
 
 `company.py` has the private paths. `laptop.py`, `logins.py` and `toolchain.py` have a machine's user and its Go.

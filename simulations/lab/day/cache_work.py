@@ -255,8 +255,8 @@ def _remove_line(directories: str) -> str:
     return f"set -- {directories}; chmod -Rf u+w $@; rm -rf $@"
 
 
-def random_cache_tasks(rng: random.Random) -> list[CacheTask]:
-    """Return every task once."""
+def random_cache_tasks(rng: random.Random, *, is_alone: bool) -> list[CacheTask]:
+    """Return every task once, except those that need a teammate if the member `is_alone`."""
     tasks = (
         CacheWork.move_tag_and_clean,
         CacheWork.move_tag_and_delete_module,
@@ -265,4 +265,5 @@ def random_cache_tasks(rng: random.Random) -> list[CacheTask]:
         CacheWork.upgrade_hotfix_after_fetch,
         CacheWork.delete_checkout_cache,
     )
-    return [CacheTask(task, rng.choice(ROUTES)) for task in tasks]
+    team_tasks = (CacheWork.move_fetched_tag, CacheWork.upgrade_hotfix_after_fetch)
+    return [CacheTask(task, rng.choice(ROUTES)) for task in tasks if not (is_alone and task in team_tasks)]

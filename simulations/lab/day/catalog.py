@@ -32,6 +32,7 @@ LARGE_SIZE: Final = 1_000_000  # The bytes in a module whose download can stall 
 _LIBRARIES: Final = 20
 _LIBRARIES_ON_GITHUB: Final = 4
 _TOOLS: Final = 6
+_SPARES: Final = 12
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +50,7 @@ class Catalog:
     `sumdb_key` is the key that signs those records as sum.golang.org. `build` is the command that builds a project.
     `changing` is a module whose newest version is released during the day, and `large` one with a large zip.
     `newer_go_line` selects the newest toolchain that is available. The first library is a module on GitHub.
+    `spares` are for tasks that need modules which no member has yet.
     """
 
     modules: Path
@@ -58,6 +60,7 @@ class Catalog:
     tools: Sequence[Package]
     changing: Package
     large: Package
+    spares: Sequence[Package]
     newer_go_line: str = GO_LINE
 
 
@@ -104,6 +107,7 @@ def synthetic_catalog(directory: Path, go: Path) -> Catalog:
     owners = [f"{GITHUB}/gopher" if number < _LIBRARIES_ON_GITHUB else "example.org" for number in range(_LIBRARIES)]
     libraries = [f"{owner}/lib{number}" for number, owner in enumerate(owners)]
     tools = [f"example.org/tool{number}" for number in range(_TOOLS)]
+    spares = [f"example.org/spare{number}" for number in range(_SPARES)]
     changing = "example.org/changing"
     large = ModuleVersion("example.org/large", VERSIONS[0])
     _publish_files(
@@ -112,6 +116,7 @@ def synthetic_catalog(directory: Path, go: Path) -> Catalog:
     toolchain = newer_toolchain(go, publisher.log.verifier_key)
     _publish_files(publisher, toolchain.module, toolchain.files)
     published = [large, toolchain.module]
+    published += [_publish(publisher, path, VERSIONS[0]) for path in spares]
     for path in (*libraries, *tools, changing):
         published.append(_publish(publisher, f"{path}-unused", VERSIONS[0]))
         for version in VERSIONS:
@@ -127,6 +132,7 @@ def synthetic_catalog(directory: Path, go: Path) -> Catalog:
         [Package(f"{path}/cmd/tool", VERSIONS) for path in tools],
         Package(changing, VERSIONS),
         Package(large.path, [large.version]),
+        [Package(path, VERSIONS[:1]) for path in spares],
         f"go {toolchain.version}",
     )
 
@@ -164,7 +170,14 @@ def real_catalog(cache: Path, environ: Mapping[str, str], upstream: str | None) 
         (data / "modules").rename(modules)
         shutil.rmtree(data)
     return Catalog(
-        modules, PUBLIC_KEY, "go build -n ./...", _REAL_LIBRARIES, _REAL_TOOLS, _REAL_CHANGING, large=_REAL_TOOLS[0]
+        modules,
+        PUBLIC_KEY,
+        "go build -n ./...",
+        _REAL_LIBRARIES,
+        _REAL_TOOLS,
+        _REAL_CHANGING,
+        large=_REAL_TOOLS[0],
+        spares=_REAL_LIBRARIES,
     )
 
 

@@ -2,7 +2,8 @@
 
 A day has four parts: random work, a pause in which everyone is online, a little more work, and the outage. A command
 must work during the outage if its member ran it before the pause or is still online. The random work includes
-the episodes of `troubled_work.py` and `mishaps.py`, and on the git route those of `cache_work.py`.
+the episodes of `troubled_work.py`, `mishaps.py` and `side_effects.py`, and on the git route those of
+`cache_work.py`.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import random
 import time
 from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from multiprocessing import get_context
 from statistics import median
@@ -24,9 +25,12 @@ from simulations.lab.day.benefit import Benefit, describe_benefits
 from simulations.lab.day.cache_work import CacheTask, CacheWork, random_cache_tasks
 from simulations.lab.day.company import Conventions, Via
 from simulations.lab.day.fetched_commits import choose_authors, share_commit
+from simulations.lab.day.git_down.users import User
 from simulations.lab.day.mishaps import Mishap, Mishaps, random_mishaps
 from simulations.lab.day.outage import IN_CI, MEMBER_CHECKS, MIXED, Outage
 from simulations.lab.day.results import PRIVACY, Result
+from simulations.lab.day.side_effect_rules import judge_logins
+from simulations.lab.day.side_effects import SideEffect, SideEffects, random_side_effects
 from simulations.lab.day.site import MEMBERS, TWINNED, Place, Programs, copy_checkout, copy_go, open_site
 from simulations.lab.day.trouble import OUTAGES, Kind, Server, Trouble
 from simulations.lab.day.troubled_work import Episode, TroubledWork, random_episodes
@@ -51,8 +55,9 @@ if TYPE_CHECKING:
     from simulations.lab.day.site import Site
     from simulations.lab.day.twin import Comparison
 
-    AnyEpisode = Episode | Mishap | CacheTask
+    AnyEpisode = Episode | Mishap | CacheTask | SideEffect
 
+SIDE_EFFECTS: Final = "side-effects"  # The name for all tasks of `side_effects.py`.
 STEPS: Final = 17  # Enough for each kind of work to come up.
 FIRST_WAIT_TARGET: Final = 5.0  # Seconds that a member's first command may wait for dead hosts.
 LATER_WAIT_TARGET: Final = 1.0
@@ -66,7 +71,8 @@ class Plan:
 
     Each seed chooses its own `episodes` if they are None, and keeps those with the named `tasks` if there are any.
     Without `has_outage`, the day ends after the random work, and with `is_short` the outage has only its main checks.
-    `via` is the route of the twin's member and of one teammate. The others are on the node route.
+    `via` is the route of the twin's member and of one teammate. The others are on the node route. With
+    `is_alone`, there is no team. If there are `users`, the seeds take them in turn, which replaces those two fields.
     """
 
     catalog: Catalog
@@ -78,6 +84,16 @@ class Plan:
     has_outage: bool = True
     via: Via = Via.NODE
     is_short: bool = False
+    is_alone: bool = False
+    users: Sequence[User] = ()
+
+    def for_seed(self, seed: int) -> Plan:
+        """Return the plan for that seed's user. The final outage needs a team."""
+        if not self.users:
+            return self
+        user = self.users[(seed - 1) % len(self.users)]
+        is_alone = user is User.LONE
+        return replace(self, via=user.via or Via.GIT, is_alone=is_alone, has_outage=self.has_outage and not is_alone)
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +101,7 @@ class Day:
     """The history and the results of one seed."""
 
     seed: int
+    setup: str
     has_older: bool
     history: list[str] = field(default_factory=list)
     results: list[Result] = field(default_factory=list)
@@ -101,7 +118,8 @@ class Day:
         """Return one line if the day passed, and otherwise its history and its failures too."""
         compared = sum(len(comparison.pairs) for comparison in self.comparisons)
         verdict = "FAILED" if self.failures else "passed"
-        lines = [f"seed {self.seed} {verdict}: {compared} commands beside the twin; {_outage_counts([self])}"]
+        counts = f"{compared} commands beside the twin; {_outage_counts([self])}"
+        lines = [f"seed {self.seed} ({self.setup}) {verdict}: {counts}"]
         lines += self.history if self.failures else []
         for result in self.failures:
             lines += [f"{result.check}: {result.machine}: {result.subject}", indent(result.failure, "    ")]
@@ -126,11 +144,12 @@ def run_days(plan: Plan, base: Path, seeds: Sequence[int], jobs: int) -> Iterato
 
 
 def run_day(plan: Plan, base: Path, seed: int) -> Day:
+    plan = plan.for_seed(seed)
     rng = random.Random(seed)
     on_git_route = _on_git_route(plan, seed)
     directory = base / f"seed{seed}"
     with open_site(directory, plan.catalog.modules, plan.programs, Conventions.of(seed), on_git_route) as site:
-        day = Workday(site, plan.catalog, rng, has_vpn=not plan.has_older)
+        day = Workday(site, plan.catalog, rng, has_vpn=not plan.has_older, is_alone=plan.is_alone)
         outage = Outage(site, day)
         try:
             _work(plan, site, day, random.Random(f"trouble {seed}"), outage.results)
@@ -143,38 +162,61 @@ def run_day(plan: Plan, base: Path, seed: int) -> Day:
         except BenchFailed as error:
             outage.results.append(Result(_COMPLETION, "", "the lab", f"line {len(day.history)}", str(error)))
     results = [*judge(day.comparisons), *outage.results]
-    return Day(seed, plan.has_older, day.history, results, day.comparisons, outage.benefit)
+    setup = "alone" if plan.is_alone else f"{plan.via} route"
+    return Day(seed, setup, plan.has_older, day.history, results, day.comparisons, outage.benefit)
 
 
 def _on_git_route(plan: Plan, seed: int) -> list[str]:
     if plan.via is Via.NODE:
         return []
     checkouts = plan.programs.checkouts
+    if plan.is_alone:
+        return list(checkouts)
     teammates = [name for name in checkouts if name != TWINNED and checkouts[name] == checkouts[TWINNED]]
     return [TWINNED, teammates[seed % len(teammates)]]
 
 
-def task_names(via: Via) -> list[str]:
-    return sorted({episode.task.__name__ for episode in _choose_episodes(random.Random(0), via)})
+def task_names(plan: Plan, seeds: Sequence[int]) -> list[str]:
+    """Return the names that select a task for at least one of these seeds."""
+    episodes = [episode for seed in seeds for episode in _all_episodes(random.Random(0), plan.for_seed(seed))]
+    return sorted({name for episode in episodes for name in _names_of(episode)})
 
 
-def _choose_episodes(rng: random.Random, via: Via, tasks: Sequence[str] = ()) -> list[AnyEpisode]:
-    episodes: list[AnyEpisode] = [*random_episodes(rng), *random_mishaps(rng)]
-    if via is Via.GIT:
-        episodes += random_cache_tasks(rng)
+def _names_of(episode: AnyEpisode) -> set[str]:
+    return {episode.task.__name__, SIDE_EFFECTS} if isinstance(episode, SideEffect) else {episode.task.__name__}
+
+
+def _all_episodes(rng: random.Random, plan: Plan) -> list[AnyEpisode]:
+    episodes: list[AnyEpisode] = [*random_episodes(rng), *random_mishaps(rng), *random_side_effects(rng)]
+    if plan.via is Via.GIT:
+        episodes += random_cache_tasks(rng, is_alone=plan.is_alone)
     rng.shuffle(episodes)
-    return [episode for episode in episodes if not tasks or episode.task.__name__ in tasks]
+    if not plan.has_outage:  # The outage needs the member's node.
+        episodes.append(SideEffect(SideEffects.uninstall_and_hand_over))
+    return episodes
+
+
+def _choose_episodes(rng: random.Random, plan: Plan) -> list[AnyEpisode]:
+    if plan.episodes is not None:
+        return list(plan.episodes)
+    episodes = _all_episodes(rng, plan)
+    return [episode for episode in episodes if not plan.tasks or _names_of(episode).intersection(plan.tasks)]
 
 
 def _work(plan: Plan, site: Site, day: Workday, rng: random.Random, results: list[Result]) -> None:
-    """Alternate between the team's work and the episodes. Check all traffic so far, also that between commands."""
+    """Alternate between the team's work and the episodes. Check all traffic and logins, also between commands."""
     troubled = TroubledWork(site, day, plan.catalog, rng)
     mishaps = Mishaps(site, day, plan.catalog, rng)
     cache_work = CacheWork(site, day, plan.catalog, rng, results)
-    episodes = _choose_episodes(rng, plan.via, plan.tasks) if plan.episodes is None else list(plan.episodes)
+    side_effects = SideEffects(site, day, plan.catalog, rng, results)
+    chosen = _choose_episodes(rng, plan)
+    last = [episode for episode in chosen if episode.task is SideEffects.uninstall_and_hand_over]
+    episodes = [episode for episode in chosen if episode not in last]
 
     def play(episode: AnyEpisode) -> None:
-        if isinstance(episode, Mishap):
+        if isinstance(episode, SideEffect):
+            episode.task(side_effects, episode.route)
+        elif isinstance(episode, Mishap):
             episode.task(mishaps, episode.route)
         elif isinstance(episode, CacheTask):
             cache_work.play(episode)
@@ -190,6 +232,9 @@ def _work(plan: Plan, site: Site, day: Workday, rng: random.Random, results: lis
         play(episode)
     troubled.finish()
     mishaps.finish()
+    for episode in last:
+        play(episode)
+    results += judge_logins(day.comparisons, site.login_use(site.twinned), site.login_use(site.twin))
     sent = site.servers.git_bytes()
     commands = max(len(day.comparisons), plan.steps)
     clones = sum(result.exception in (OWN_CLONE, FETCH_ORDER) for result in judge(day.comparisons))

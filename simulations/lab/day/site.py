@@ -21,14 +21,16 @@ from simulations.bench.children import BenchFailed
 from simulations.bench.process_usage import read_usage
 from simulations.lab.day.company import OTHER_PROXY, Via
 from simulations.lab.day.laptop import StockLaptop
+from simulations.lab.day.login_use import Gate, LoginUse
 from simulations.lab.day.logins import Logins
 from simulations.lab.day.toolchain import PROXY_NAME, STOCK_GO_ENV
 from simulations.lab.day.trouble import Servers
-from simulations.lab.external_services import code_host_names, running_code_host
+from simulations.lab.external_services import CERTIFICATE_FILE, MODULE_PROXY_HOST, code_host_names, running_code_host
 from simulations.lab.github import GITHUB
 from simulations.lab.machines import base_environ, running_upstream
 from simulations.lab.name_server import running_name_server
 from simulations.lab.netns import open_lab
+from simulations.lab.password_proxies import running_module_proxy, running_web_proxy
 from simulations.lab.second_key import add_second_key, go_needs_second_key, with_keys
 from simulations.lab.ssh_host import running_ssh_host
 from simulations.lab.tunnel import tunnel
@@ -39,6 +41,7 @@ if TYPE_CHECKING:
     from simulations.lab.day.company import Conventions
     from simulations.lab.machines import RunningUpstream
     from simulations.lab.netns import Host, Lab
+    from simulations.lab.password_proxies import PasswordProxy
     from simulations.lab.workstation import Workstation
 
 MEMBERS: Final = ("ada", "bob", "cy", "dan")
@@ -106,21 +109,24 @@ class Site:
     """The team's members, a CI runner, and a contributor and a twin who do not use p2pmods.
 
     `repositories` is the Git host's directory, and `modules` the proxy's. `places` says where each member is,
-    and `via` which route it takes to private modules.
+    and `via` which route it takes to private modules. `proxies` need a password, and no laptop uses them at first.
     """
 
     def __init__(
         self,
         lab: Lab,
         base: Path,
+        go: Path,
         machines: Mapping[str, Workstation],
         upstream: RunningUpstream,
         servers: Servers,
         logins: Logins,
+        proxies: Mapping[Gate, PasswordProxy],
         conventions: Conventions,
         on_git_route: Collection[str],
     ) -> None:
         self.base = base
+        self.go = go
         self.repositories = base / "repositories"
         self.modules = base / "modules"
         self.machines = machines
@@ -133,6 +139,7 @@ class Site:
         self.upstream = upstream
         self.servers = servers
         self.logins = logins
+        self.proxies = proxies
         self.conventions = conventions
         self.places = dict.fromkeys(self.members, Place.OFFICE)
         self.via = {member: Via.GIT if member.name in on_git_route else Via.NODE for member in self.members}
@@ -176,10 +183,16 @@ class Site:
     def _home_address(self, member: Workstation) -> str:
         return f"{self._home_network(member)}.23"
 
-    def rejected_logins(self) -> Counter[str]:
-        """Count the times that a Git host has rejected the login of the twin and of its member."""
-        rejected = self.logins.rejected_addresses()
-        return Counter({name: sum(map(rejected.count, addresses)) for name, addresses in self._metered.items()})
+    def twinned_addresses(self) -> list[str]:
+        """Return every address that the twin or its member can have."""
+        return [address for addresses in self._metered.values() for address in addresses]
+
+    def login_use(self, machine: Workstation) -> LoginUse:
+        """Return what the twin or its member has done with its logins so far."""
+        rejected = self.logins.rejected_addresses() | {gate: proxy.rejected for gate, proxy in self.proxies.items()}
+        addresses = self._metered[machine.name]
+        counts = Counter({gate: sum(map(clients.count, addresses)) for gate, clients in rejected.items()})
+        return LoginUse(self.logins.helper_calls(machine), counts)
 
     def leaks(self) -> Counter[str]:
         """Count the requests for private paths that the proxy and its checksum database have received."""
@@ -214,10 +227,12 @@ def open_site(
     names = list(dict.fromkeys([*programs.checkouts, "ci", "contributor", "twin"]))
     with (
         open_lab(len(names), uplink_mbit=_UPLINK_MBIT) as lab,
-        code_host_names(lab, PUBLIC_NAME, PROXY_NAME, GITHUB),
+        code_host_names(lab, PUBLIC_NAME, PROXY_NAME, GITHUB, MODULE_PROXY_HOST),
         running_code_host(lab, base, environ) as (_, tls_environ),
         running_ssh_host(lab.upstream, base / "ssh", repositories, environ) as ssh,
         running_upstream(lab, base / "modules", environ) as upstream,
+        running_module_proxy(lab.upstream, base / CERTIFICATE_FILE) as module_proxy,
+        running_web_proxy(lab.upstream) as web_proxy,
         ExitStack() as stack,
     ):
         shutil.copytree(modules.resolve(), base / "modules", copy_function=os.symlink)
@@ -240,7 +255,8 @@ def open_site(
             machine.shell(f"go telemetry off && go env -w 'GOPRIVATE={conventions.patterns}'", machine.directory)
             machines[name] = machine
         servers = Servers(lab.upstream, repositories, name_servers)
-        site = Site(lab, base, machines, upstream, servers, logins, conventions, on_git_route)
+        proxies = {Gate.MODULE_PROXY: module_proxy, Gate.WEB_PROXY: web_proxy}
+        site = Site(lab, base, programs.go, machines, upstream, servers, logins, proxies, conventions, on_git_route)
         try:
             yield site
         finally:

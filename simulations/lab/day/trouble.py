@@ -29,7 +29,8 @@ class Kind(StrEnum):
     """A kind of trouble. A gap drops packets for a fixed time, and an outage lasts until the command has ended.
 
     In a stall, a connection goes silent for good in the middle of a download, as when a VPN reconnects. Only the Git
-    host can answer 503. Over SSH, it then accepts the login and ends the session with an error.
+    host can answer 503, either to every request or only after the login. Over SSH, it accepts the login in both
+    cases, and ends the session with an error.
     """
 
     NONE = "no trouble"
@@ -37,6 +38,7 @@ class Kind(StrEnum):
     SLOW_GIT = "slow Git host"
     GAP = "gap"
     UNAVAILABLE = "answers 503"
+    UNAVAILABLE_AFTER_LOGIN = "answers 503 after the login"
     REFUSES = "refuses"
     DROPS = "drops packets"
     STALL = "stalls"
@@ -55,6 +57,7 @@ add table ip servers
 add chain ip servers input { type filter hook input priority 0; }
 add chain ip servers output { type filter hook output priority 0; }
 add chain ip servers stall { type filter hook output priority -1; }
+add chain ip servers office { type filter hook input priority 1; }
 add chain ip servers connect { type filter hook input priority -1; }
 add set ip servers dead { type ipv4_addr . inet_service; flags dynamic; }
 add rule ip servers output ip daddr . tcp dport @dead drop
@@ -90,6 +93,7 @@ class Servers:
         self._host = host
         self._delay_file = repositories / code_host.DELAY_FILE
         self._unavailable_file = repositories / code_host.UNAVAILABLE_FILE
+        self._broken_git_file = repositories / code_host.BROKEN_GIT_FILE
         self._requests_file = repositories / code_host.REQUESTS_FILE
         self._requests_file.touch()
         self._name_servers = name_servers
@@ -125,6 +129,8 @@ class Servers:
             self._delay_file.write_text(str(trouble.seconds))
         elif trouble.kind is Kind.UNAVAILABLE:
             self._unavailable_file.touch()
+        elif trouble.kind is Kind.UNAVAILABLE_AFTER_LOGIN:
+            self._broken_git_file.touch()
         elif trouble.kind is Kind.STALL:
             self._stall(trouble.server)
         elif verdict := _VERDICTS.get(trouble.kind):
@@ -144,6 +150,16 @@ class Servers:
             if trouble.kind is not Kind.NONE:
                 self._recover()
 
+    @contextmanager
+    def only_through_web_proxy(self, addresses: Sequence[str]) -> Iterator[None]:
+        """Refuse direct connections from these addresses to the module proxy, for the duration of the block."""
+        packets = f"ip saddr {{ {', '.join(addresses)} }} tcp dport {_PORTS[Server.PROXY]}"
+        self._host.run("nft", f"add rule ip servers office {packets} {_VERDICTS[Kind.REFUSES]}")
+        try:
+            yield
+        finally:
+            self._host.run("nft", "flush chain ip servers office")
+
     def _stall(self, server: Server) -> None:
         for name, destination in self._destinations.items():
             data = f"{destination} tcp sport {_PORTS[server]} meta length > 1000"
@@ -154,6 +170,7 @@ class Servers:
         self._delay_lookups(0)
         self._delay_file.write_text("")
         self._unavailable_file.unlink(missing_ok=True)
+        self._broken_git_file.unlink(missing_ok=True)
         self._host.run("nft", "flush chain ip servers input; flush chain ip servers stall")
 
     def _delay_lookups(self, seconds: float) -> None:

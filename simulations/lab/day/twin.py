@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from simulations.lab.day.company import Via
 from simulations.lab.day.laptop import MODULE_CACHE, under_run
+from simulations.lab.day.login_use import LoginUse
 from simulations.lab.day.trouble import Kind
 
 if TYPE_CHECKING:
@@ -111,7 +112,7 @@ class Comparison:
     """The commands that ran at one time, at line `step` of the history.
 
     The bytes are those that the Git host sent meanwhile, and `leaks` are the upstream's requests for private paths.
-    The rejections are the times that the Git host refused a token or a key. `via` is the member's usual route.
+    The logins are those that each machine used meanwhile. `via` is the member's usual route.
     """
 
     step: int
@@ -120,8 +121,8 @@ class Comparison:
     member_bytes: int
     twin_bytes: int
     leaks: Sequence[str]
-    member_rejections: int = 0
-    twin_rejections: int = 0
+    member_logins: LoginUse = field(default_factory=LoginUse)
+    twin_logins: LoginUse = field(default_factory=LoginUse)
     via: Via = Via.NODE
     detour: Detour | None = None
 
@@ -142,7 +143,7 @@ def compare(site: Site, step: int, jobs: Sequence[Job], trouble: Trouble, detour
         shutil.copytree(job.directory, copy)
     files = [_module_files(copy) for copy in copies]
     member_jobs = [replace(job, line=detour.apply(job.line)) for job in jobs] if detour else jobs
-    earlier_rejections = site.rejected_logins()
+    earlier_logins = {machine: site.login_use(machine) for machine in (member, twin)}
     earlier_bytes = site.servers.git_bytes()
     earlier_leaks = site.leaks()
     with site.servers.having(trouble), ThreadPoolExecutor(2 * len(jobs)) as pool:
@@ -150,7 +151,7 @@ def compare(site: Site, step: int, jobs: Sequence[Job], trouble: Trouble, detour
         on_twin = [pool.submit(_run, twin, copy, job, trouble) for job, copy in zip(jobs, copies, strict=True)]
         if trouble.kind is Kind.STALL:
             _interrupt_when_stalled(site, {member: on_member[0], twin: on_twin[0]})
-    rejected = site.rejected_logins() - earlier_rejections
+    logins = {machine: site.login_use(machine) - earlier for machine, earlier in earlier_logins.items()}
     sent = {name: count - earlier_bytes[name] for name, count in site.servers.git_bytes().items()}
     pairs = [
         Pair(job.line, job.targets, before, first.result(), second.result(), job.promise, job.case)
@@ -164,8 +165,8 @@ def compare(site: Site, step: int, jobs: Sequence[Job], trouble: Trouble, detour
         sent[member.name],
         sent[twin.name],
         leaks,
-        rejected[member.name],
-        rejected[twin.name],
+        logins[member],
+        logins[twin],
         site.via[member],
         detour,
     )

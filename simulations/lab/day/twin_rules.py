@@ -127,7 +127,7 @@ def _judge_outcomes(comparison: Comparison) -> Iterator[Result]:
     for pair in comparison.pairs:
         subject = _subject(replace(comparison, pairs=[pair]))
         newest = pair.promise.newest if comparison.asks_node else ""
-        if pair.twin.status == 0 and newest and comparison.twin_rejections:
+        if pair.twin.status == 0 and newest and comparison.twin_logins.git_rejections:
             yield Result(SKIPPED_UPGRADE, trouble.kind, TWINNED, subject, _hidden_rejection(pair))
         elif pair.twin.status == 0:
             failure = _difference(pair)
@@ -187,7 +187,7 @@ def _hidden_rejection(pair: Pair) -> str:
 
 
 def _judge_rejections(comparison: Comparison) -> Iterator[Result]:
-    member, twin = comparison.member_rejections, comparison.twin_rejections
+    member, twin = comparison.member_logins.git_rejections, comparison.twin_logins.git_rejections
     if member or twin:
         failure = f"the member was rejected {member} times, and the twin {twin}" if member > twin else ""
         yield Result(REJECTIONS, "commands", TWINNED, _subject(comparison), failure)

@@ -66,10 +66,11 @@ class Workday:
     `runs` has the commands that must work later, and `builds` the command with which each member last built each of
     its directories. Neither depends on any output of p2pmods. A command that fails raises BenchFailed.
     `comparisons` has every `go` command of the member that has a twin. `team_only` has the modules in
-    use that no host has, each with the version that the team has a copy of.
+    use that no host has, each with the version that the team has a copy of. With `is_alone`, the members
+    form no team.
     """
 
-    def __init__(self, site: Site, catalog: Catalog, rng: random.Random, *, has_vpn: bool) -> None:
+    def __init__(self, site: Site, catalog: Catalog, rng: random.Random, *, has_vpn: bool, is_alone: bool) -> None:
         self.history: list[str] = []
         self.runs: list[Run] = []
         self.builds: dict[Workstation, dict[Path, str]] = {member: {} for member in site.members}
@@ -80,6 +81,7 @@ class Workday:
         self._site = site
         self._catalog = catalog
         self._rng = rng
+        self.is_alone = is_alone
         self._online_places = [Place.OFFICE, Place.HOME] if has_vpn else [Place.OFFICE]
         self._start = time.monotonic()
         self._moved_at = -RECONNECT_TIME
@@ -105,6 +107,10 @@ class Workday:
                 self._compare([job], trouble if detour is Detour.TO_NODE else NO_TROUBLE, detour)
         return self.comparisons[-1]
 
+    def compare_under_run(self, job: Job, trouble: Trouble = NO_TROUBLE) -> None:
+        """Like `compare`, but the member puts `p2pmods run --` before the command."""
+        self._compare([job], trouble, Detour.TO_NODE)
+
     def _compare(self, jobs: Sequence[Job], trouble: Trouble, detour: Detour | None) -> Comparison:
         prefix = f"{detour} " if detour else ""
         lines = " & ".join(f"{job.directory.name}$ {prefix}{job.line}" for job in jobs)
@@ -113,7 +119,7 @@ class Workday:
         return self.comparisons[-1]
 
     def begin(self) -> None:
-        """Fill the Git host, and set up the team with one command per machine."""
+        """Fill the Git host, and set up each machine with one command."""
         host = GitHost(self._site.repositories)
         host_public_libraries(self._site.repositories, self._catalog)
         for path in _PRIVATE_LIBRARIES:
@@ -122,6 +128,14 @@ class Workday:
                 host.commit(path, {**files, "VERSION": version}, version)
         for name in _REPOSITORIES:
             self.create_repository(name)
+        if self.is_alone:
+            for member in self._site.members:
+                self.note(member.name, "p2pmods on")
+                member.p2pmods("on", "--yes")
+        else:
+            self._form_team()
+
+    def _form_team(self) -> None:
         first, *others = self._site.members
         invite = find_invite(
             self._set_up(first, "team", "create", TEAM, "--private", self._site.conventions.patterns)
@@ -245,7 +259,8 @@ class Workday:
     def try_module(self, member: Workstation) -> None:
         """Use a public and a private package in a new module outside Git."""
         directory = self._module(self._directory(member, "scratch"))
-        published = [package for author, package in self._published if author in self._site.online()]
+        authors = [member] if self.is_alone else self._site.online()
+        published = [package for author, package in self._published if author in authors]
         if published:  # Only a teammate has such a module.
             time.sleep(max(self._moved_at + RECONNECT_TIME - time.monotonic(), 0))
         for packages in (self._catalog.libraries, published or self._private):
@@ -341,11 +356,17 @@ class Workday:
             self._import(contributor, work, package, package.versions[1])
         contributor.shell(f"go mod tidy && {_COMMIT}", work)
         for remote, repository in remotes.items():
-            bare = self._site.repositories / ON_GITHUB / repository / ".git"
-            bare.mkdir(parents=True)
-            git(bare, "init", "-q", "--bare", "-b", "main")
-            git(bare, "config", "http.receivepack", "true")
-            contributor.shell(f"git remote add {remote} {_url(repository)} && git push -q --tags {remote} main", work)
+            self.host_repository(repository)
+            contributor.shell(
+                f"git remote add {remote} {repository_url(repository)} && git push -q --tags {remote} main", work
+            )
+
+    def host_repository(self, name: str) -> None:
+        """Create an empty repository on GitHub."""
+        bare = self._site.repositories / ON_GITHUB / name / ".git"
+        bare.mkdir(parents=True)
+        git(bare, "init", "-q", "--bare", "-b", "main")
+        git(bare, "config", "http.receivepack", "true")
 
     def push(self, member: Workstation, clone: Path) -> None:
         self.shell(member, clone, f"{_COMMIT} && git push -q origin HEAD")
@@ -357,9 +378,9 @@ class Workday:
         if clone.exists():
             self.shell(member, clone, "git pull -q --ff-only")
         else:
-            self.shell(member, member.directory, f"git clone -q {_url(name)} src/{name}")
+            self.shell(member, member.directory, f"git clone -q {repository_url(name)} src/{name}")
             if name == _FORK:
-                self.shell(member, clone, f"git remote add -f upstream {_url(f'{name}-upstream')}")
+                self.shell(member, clone, f"git remote add -f upstream {repository_url(f'{name}-upstream')}")
         self.build(member, clone)
         return clone
 
@@ -468,5 +489,5 @@ def _imports_among(packages: Sequence[Package], directory: Path) -> list[Package
     return [package for package in packages if f'"{package.path}"' in source]
 
 
-def _url(repository: str) -> str:
+def repository_url(repository: str) -> str:
     return f"https://{ON_GITHUB}/{repository}.git"

@@ -1,4 +1,4 @@
-"""Three short days of the lab's randomized scenario, and a short year on the same machines."""
+"""Four short days of the lab's randomized scenario, and a short year on the same machines."""
 
 from __future__ import annotations
 
@@ -24,7 +24,16 @@ from simulations.lab.day.outage import (
     READY,
     WITH_RUN,
 )
-from simulations.lab.day.runner import Plan, make_plan, run_day
+from simulations.lab.day.runner import SIDE_EFFECTS, Plan, make_plan, run_day
+from simulations.lab.day.side_effect_rules import (
+    FEW_REJECTIONS,
+    KEEPS_LOGIN,
+    NO_LOGIN,
+    NOT_ERASED,
+    NOTHING_LEFT,
+    SAME_VARIABLES,
+    SYSTEM_GO,
+)
 from simulations.lab.day.site import DESKTOP, TWINNED
 from simulations.lab.day.trouble import Kind, Server, Trouble
 from simulations.lab.day.troubled_work import Episode, TroubledWork
@@ -142,6 +151,18 @@ def test_a_member_on_the_node_route_gets_the_same_results_as_go_alone(tmp_path: 
     assert [outcome.status for kind, outcome in twin if kind is Kind.STALL] == [128 + signal.SIGINT]
     for error in (outcome.output for kind, outcome in twin if kind is Kind.NONE and outcome.status):
         assert any(words.search(error) for words in REFUSALS.values()), error
+
+
+@pytest.mark.long
+@pytest.mark.waits
+@pytest.mark.timeout(900)
+def test_a_member_has_no_side_effects_that_go_alone_lacks(tmp_path: Path) -> None:
+    plan = replace(plan_for_two_members(tmp_path), tasks=[SIDE_EFFECTS], via=Via.GIT, has_outage=False)
+    day = run_day(plan, tmp_path, SEED)
+    assert not day.failures, day.describe()
+    checks = {result.check for result in day.results}
+    assert checks >= {NOT_ERASED, FEW_REJECTIONS, NO_LOGIN, KEEPS_LOGIN, SAME_VARIABLES, SYSTEM_GO, NOTHING_LEFT}
+    assert all(pair.twin.status == 0 for comparison in day.comparisons for pair in comparison.pairs)
 
 
 @pytest.mark.long

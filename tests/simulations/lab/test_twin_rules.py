@@ -19,6 +19,7 @@ from simulations.lab.day.company import (
     Conventions,
     Via,
 )
+from simulations.lab.day.login_use import Gate, LoginUse
 from simulations.lab.day.results import PRIVACY
 from simulations.lab.day.trouble import NO_TROUBLE, Kind, Server, Trouble
 from simulations.lab.day.twin import Case, Comparison, Detour, Outcome, Pair, Promise
@@ -43,6 +44,10 @@ MISMATCH = "checksum mismatch\n\tdownloaded: h1:"
 OLDER, CURRENT, NEWER = "v1.9.0", "v1.10.0", "v1.11.0"
 FAILS = ""
 LONG_GAP = Trouble(Kind.GAP, 15)
+
+
+def rejected(count: int) -> LoginUse:
+    return LoginUse(rejections={Gate.GIT_HTTPS: count})
 
 
 def outcome(version: str, seconds: float = 12) -> Outcome:
@@ -72,7 +77,7 @@ def refused(error: str, promise: Promise | None = None, trouble: Trouble = NO_TR
 def skipped(error: str) -> Comparison:
     """The twin's login is rejected, but it succeeds without an upgrade."""
     comparison = refused(error, Promise(newest=CURRENT))
-    return replace(comparison, pairs=[replace(comparison.pairs[0], twin=outcome(CURRENT))], twin_rejections=1)
+    return replace(comparison, pairs=[replace(comparison.pairs[0], twin=outcome(CURRENT))], twin_logins=rejected(1))
 
 
 CASES = {
@@ -90,8 +95,11 @@ CASES = {
     "a promised copy": (refused("", Promise({LIB: CURRENT})), []),
     "another copy": (refused("", Promise({LIB: OLDER})), [COPY]),
     "no copy": (refused(NO_BRANCH, Promise({LIB: CURRENT})), [COPY]),
-    "as many rejections": (replace(refused(NO_BRANCH), member_rejections=2, twin_rejections=2), []),
-    "more rejections": (replace(refused(NO_BRANCH), member_rejections=3, twin_rejections=2), [REJECTIONS]),
+    "as many rejections": (replace(refused(NO_BRANCH), member_logins=rejected(2), twin_logins=rejected(2)), []),
+    "more rejections": (
+        replace(refused(NO_BRANCH), member_logins=rejected(3), twin_logins=rejected(2)),
+        [REJECTIONS],
+    ),
     "the same version": (get("latest", NEWER, NEWER), []),
     "an old answer": (get("latest", CURRENT, NEWER), [SAME]),
     "only the member fails": (get("latest", FAILS, NEWER), [SAME]),

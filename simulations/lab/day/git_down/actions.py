@@ -40,6 +40,7 @@ class Action:
 
     Before the outage, a teammate creates the project with `past`, by default on CURRENT. The user clones it and runs
     `habit`. The teammate, or with `by_bot` a machine without p2pmods, pushes `news`, which the user fetches.
+    The user then runs `switches`, several seconds apart.
 
     During the outage, the user runs `before`, and then `line`. It has worked if its exit status is 0, and `proof`
     then succeeds with its output on the standard input. With `is_last`, it waits for the end of the earlier actions.
@@ -52,6 +53,7 @@ class Action:
     past: str = ""
     habit: str = BUILD
     news: str = ""
+    switches: tuple[str, ...] = ()
     by_bot: bool = False
     actor: Actor = Actor.USER
     is_last: bool = False
@@ -116,6 +118,7 @@ def everyday_actions(*, has_gopls: bool) -> list[Action]:
     branch = _on_branch(newer)
     release = f"{use(OLD)} && git tag v1.0.0 && {current}"
     merge, switch = "git merge -q --ff-only", "git switch -q feature"
+    leave = f"git switch -q {MAIN}"
     edit = "echo 'const Edited = 1' >>app.go"
     # Each user has a proxy of their own, which shows whose request it was.
     own_proxy = f"export GOPROXY = {PROXY_URL}/{OTHER_PROXY}/$(USER),direct\\nbuild:\\n\\t{BUILD}\\n"
@@ -153,6 +156,29 @@ def everyday_actions(*, has_gopls: bool) -> list[Action]:
         Action("build a fetched branch", BUILD, _requires(NEW), switch, news=branch),
         Action("tidy a fetched branch", "go mod tidy", _requires(NEW), switch, news=branch),
         Action("open a fetched branch in an editor", editor, loaded(NEW), switch, news=branch),
+        Action(
+            "build a branch that was entered again",
+            BUILD,
+            _requires(NEW),
+            news=branch,
+            switches=(switch, leave, switch),
+        ),
+        Action(
+            "return to a branch that was only read",
+            BUILD,
+            _requires(NEW),
+            switch,
+            news=branch,
+            switches=(switch, leave),
+        ),
+        Action(
+            "return to a branch that was built",
+            BUILD,
+            _requires(NEW),
+            switch,
+            news=branch,
+            switches=(f"{switch} && {BUILD}", leave),
+        ),
         Action(
             "build a branch that pins a commit",
             BUILD,

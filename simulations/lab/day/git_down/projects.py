@@ -89,6 +89,11 @@ class Project:
         if self.action.news:
             self._run(machine, "git fetch -q")
 
+    def switch(self, machine: Workstation, number: int) -> None:
+        """Make the action's change of branch with this index, if it has that many."""
+        if number < len(self.action.switches):
+            self._run(machine, self.action.switches[number])
+
     def _clone(self, machine: Workstation) -> None:
         machine.shell(f"git clone -q https://{self._path}.git {self.clone_of(machine)}", machine.directory)
 

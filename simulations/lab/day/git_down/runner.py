@@ -6,6 +6,7 @@ git route, has written every project and stays online. The module proxy never fa
 
 from __future__ import annotations
 
+import itertools
 import os
 import shutil
 import time
@@ -47,7 +48,13 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 HOST_UP: Final = "none"
-FAILURES: Final = {"503": Kind.UNAVAILABLE, "refuses": Kind.REFUSES, "silent": Kind.DROPS, HOST_UP: Kind.NONE}
+FAILURES: Final = {
+    "503": Kind.UNAVAILABLE,
+    "503-after-login": Kind.UNAVAILABLE_AFTER_LOGIN,
+    "refuses": Kind.REFUSES,
+    "silent": Kind.DROPS,
+    HOST_UP: Kind.NONE,
+}
 PATHS: Final = ("github", "go-get")
 TRANSPORTS: Final = ("https", "ssh")
 _ROUTES: Final = {
@@ -130,7 +137,7 @@ def run_setting(plan: Plan, base: Path, setting: Setting) -> Day:
         _in_parallel(Developer.set_up, developers)
         earlier_requests = _git_requests(site, developers)
         projects = _prepare(site, plan, _ROUTES[setting.paths, setting.transport], developers)
-        time.sleep(_COPY_TIME)
+        _await_outage(projects, developers)
 
         site.servers.start(Trouble(kind))
         outcomes = _in_parallel(lambda developer: developer.work(projects), developers)
@@ -172,6 +179,17 @@ def _prepare(site: Site, plan: Plan, route: str, developers: Sequence[Developer]
     _in_parallel(Project.push_news, projects, _TEAMMATE_TERMINALS)
     _in_parallel(fetch, developers)
     return projects
+
+
+def _await_outage(projects: Sequence[Project], developers: Sequence[Developer]) -> None:
+    """Let the time for copying pass, and spread the users' changes of branch evenly over it."""
+    rounds = max(len(project.action.switches) for project in projects)
+    pause = _COPY_TIME / (rounds + 1)
+    for number in range(rounds):
+        time.sleep(pause)
+        for developer, project in itertools.product(developers, projects):
+            project.switch(developer.machine_for(project), number)
+    time.sleep(pause)
 
 
 def _git_requests(site: Site, developers: Sequence[Developer]) -> Counter[User]:
