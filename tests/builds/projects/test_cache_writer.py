@@ -20,8 +20,10 @@ ZIP = FileKey(WIDGET, FileKind.ZIP)
 CONTENT = quick_zip(WIDGET, {"widget.go": b"package widget\n"})
 
 
-@pytest.fixture
-def cache(tmp_path):
+@pytest.fixture(params=["unnamed files", "temporary names"])
+def cache(tmp_path, request, monkeypatch):
+    if request.param == "temporary names":
+        monkeypatch.setattr(cache_writer, "_open_unnamed", lambda _directory: None)
     return ModuleCache(tmp_path / "mod")
 
 
