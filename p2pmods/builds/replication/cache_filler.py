@@ -314,6 +314,8 @@ class CacheFiller:
 
     def _add_hints(self, history: CacheHistory, caches: Iterable[CacheNeeds], has_used_git: bool) -> None:
         """Make Git's errors say what to do, for every private module that the node may have. Blocks."""
+        open_writer = partial(CacheWriter, is_cleaning=is_cleaning_module_cache, may_create=False)
+        self._hints.upgrade(open_writer)
         if has_used_git:  # That command may have created the cache again.
             self._hints.forget_stubs()
         for wanted in caches:
@@ -323,9 +325,8 @@ class CacheFiller:
             paths.update(module.path for module in wanted.versions)
             paths.update(Need(name).path for name in history.record(wanted.cache).files)
             direct = [path for path in paths if any(patterns.matches(path) for patterns in wanted.patterns)]
-            writer = CacheWriter(wanted.cache, is_cleaning_module_cache, may_create=False)
             with suppress(OSError):  # The next round tries again.
-                self._hints.add(wanted.cache, writer, direct)
+                self._hints.add(wanted.cache, open_writer(wanted.cache), direct)
 
     async def _find_copy(self, key: FileKey, h1: str | None) -> Path | None:
         with suppress(VersionRefused):

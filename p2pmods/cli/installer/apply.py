@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from p2pmods.base.errors import UserError
 from p2pmods.cli.client.settings_and_store import load_service_settings
 from p2pmods.cli.installer.go import editor
+from p2pmods.cli.installer.hint_removal import remove_all_hints
 from p2pmods.cli.installer.plan import Difference, plan_go
 from p2pmods.cli.installer.reach import BACKGROUND_WARNING, Reach, compare_reach
 from p2pmods.cli.installer.rollback import Rollback
@@ -23,7 +24,6 @@ from p2pmods.cli.installer.service_plan import start_service
 from p2pmods.cli.installer.wanted import Goal
 from p2pmods.config.state import off_record
 from p2pmods.config.state.data_directory import make_data_directory
-from p2pmods.config.state.git_hint_file import delete_git_hint
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -70,7 +70,7 @@ def apply(
         if settings_for(data) is not None:
             lifecycle.remove_service(keeps_settings=True)  # They still apply to commands and to `on`.
         lifecycle.stop_for_good(data)
-        delete_git_hint(data)
+        remove_all_hints(data)
     if goal is not Goal.REMOVED:  # `uninstall` reports lingering as a step of its own.
         outcome.messages += map(str, lingering.follow_lingering(data, outer))
     return outcome

@@ -86,7 +86,7 @@ class DeclaredFile(Enum):
     PARALLEL = "parallel", 0, "the downloads of a parallel command are not kept", "the same"
     LOCK = "lock", 0, "nothing changes", "it is created again"
     LOCK_OWNER = "lock.pid", 0, "node.json names the process", "the same"
-    GIT_HINT = "git-hint", 0, "Git reports it until the node writes it again", "Git's errors have no hint"
+    GIT_HINT = "git-hint", 0, "Git reports it in the clones of an earlier release", "nothing changes"
     COMPILED = "compiled.sqlite", 0, "compiled packages must be discovered again", "the same"
 
     # The store

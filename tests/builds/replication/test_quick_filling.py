@@ -90,13 +90,14 @@ async def test_a_teammates_version_arrives_while_a_command_is_running(world, clu
     def branches():
         return {"feature": project_files(world, FIRST, LIB), "unused": project_files(world, OTHER)}
 
+    (cache.directory / "cache" / "vcs").mkdir(parents=True)
     bob, clone = await start_team(world, cluster, cache, branches)
     with bob.node.foreground:
         await run_git(clone, *change.split())
         await wait_until(lambda: LIB in zips(cache))
     assert zips(cache) == {FIRST, LIB}
     assert [project.directory for project in bob.node.commands.projects.projects.all()] == [str(clone)]
-    await wait_until((bob.node.config.data / HINT_FILE).exists)
+    await wait_until((cache.directory / "cache" / "vcs" / HINT_FILE).exists)
 
 
 async def test_a_new_project_gets_its_versions_at_once(world, cluster, cache):

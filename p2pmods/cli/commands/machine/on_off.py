@@ -18,6 +18,7 @@ from p2pmods.cli.installer.apply import apply
 from p2pmods.cli.installer.go.editor import AWAITS_EDITS, read_state
 from p2pmods.cli.installer.go.goprivate import override_warnings
 from p2pmods.cli.installer.go.goproxy import overriding_variable, redacted_value, require_effect
+from p2pmods.cli.installer.hint_removal import remove_all_hints
 from p2pmods.cli.installer.plan import Difference, is_in_go_settings, observe, plan_go, plan_on
 from p2pmods.cli.installer.service.lifecycle import replace_if_frozen
 from p2pmods.cli.installer.service.settings import settings_for
@@ -51,6 +52,7 @@ def off(data: Path | None) -> None:
     was_off = is_off(directory)
     is_set_up = is_in_go_settings(directory)
     if not (was_off or is_set_up or is_locked(directory) or settings_for(directory) or parallel_nodes(directory)):
+        remove_all_hints(directory)  # A node that was run by hand may have left them.
         echo("p2pmods is not in use, so there is nothing to turn off.")
         return
     machine = observe(directory)

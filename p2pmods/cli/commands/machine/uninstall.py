@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.base.errors import P2pmodsError, describe_error, printable
+from p2pmods.base.errors import P2pmodsError, UserError, describe_error, printable
 from p2pmods.base.problems import Problem
 from p2pmods.base.suggested_commands import command_line
 from p2pmods.base.system.onefile import standalone_binary
@@ -21,6 +21,7 @@ from p2pmods.cli.commands.machine import setup as setup_command
 from p2pmods.cli.commands.teams import team_leave
 from p2pmods.cli.installer import build_cache
 from p2pmods.cli.installer.data_removal import UsedDirectory
+from p2pmods.cli.installer.hint_removal import has_any_hint, remove_all_hints
 from p2pmods.cli.installer.plan import is_in_go_settings
 from p2pmods.cli.installer.service import lifecycle, lingering
 from p2pmods.cli.installer.service.settings import saved_settings
@@ -30,7 +31,6 @@ from p2pmods.cli.report.last_copies import last_copy_warnings
 from p2pmods.cli.terminal.output import FailureLine, echo, echo_err, first_few, plural, print_rows, require_yes, size
 from p2pmods.config.settings.sources import default_data, user_config_file
 from p2pmods.config.state.build_cache_switch import is_on
-from p2pmods.config.state.git_hint_file import delete_git_hint
 from p2pmods.config.state.setup_record import FILE_NAME as SETUP_RECORD_FILE
 from p2pmods.store.datadir.lifecycle import delete, is_locked, reason_not_to_delete, significant_names
 
@@ -55,7 +55,8 @@ class _Part:
     """One thing to remove or undo.
 
     `remove` raises P2pmodsError or OSError on failure, and `manual_fix` tells the user what to do then. `action`
-    completes "cannot …" in the error message if "remove the NAME" would be wrong.
+    completes "cannot …" in the error message if "remove the NAME" would be wrong. A part that does not exist
+    yet, but that the running node may still create, is removed without being listed.
     """
 
     name: str
@@ -63,6 +64,7 @@ class _Part:
     remove: Callable[[], object]
     manual_fix: str
     action: str = ""
+    is_listed: bool = True
 
 
 @yes_option
@@ -86,8 +88,10 @@ def uninstall(data: Path | None, *, skip_confirmation: bool) -> int:
     owned = {directory: read_inventory(directory) for directory in used if directory not in (*foreign, *shared)}
     teams = {directory: team_leave.teams_to_leave(directory) for directory in used}
     # Go's settings come first, so that `go` never points to a node that is gone, even after Ctrl-C.
-    parts = [*_go_setting_parts(directories), *_team_parts(teams), *_running_parts(used)]
-    parts += _file_parts(used, owned, recognized)
+    steps = [*_go_setting_parts(directories), *_team_parts(teams), *_running_parts(used)]
+    steps.append(_hint_part(directories))  # The data directory has the list of caches.
+    steps += _file_parts(used, owned, recognized)
+    parts = [part for part in steps if part.is_listed]
     if parts:
         echo("This will remove or undo:")
         print_rows([(part.name, part.text) for part in parts])
@@ -97,7 +101,7 @@ def uninstall(data: Path | None, *, skip_confirmation: bool) -> int:
             for line in team_leave.last_administrator_warnings(directory, own):
                 echo(line)
         require_yes(skip=skip_confirmation)
-    remaining = [part for part in parts if not _try_remove(part)]
+    remaining = [part for part in steps if not _try_remove(part)]
     if parts and not remaining:
         echo("Everything listed above was removed or undone.")
     for directory, found in recognized.items():
@@ -107,7 +111,6 @@ def uninstall(data: Path | None, *, skip_confirmation: bool) -> int:
             names = printable(first_few(kept, 3), 500)
             echo(f"Kept {_printable_path(directory)}, because it has files that p2pmods did not create: {names}")
     for directory, reason in foreign.items():
-        delete_git_hint(directory)
         cause, *hints = Problem.parse(reason).lines
         echo_err(FailureLine(f"p2pmods: did not remove {_printable_path(directory)} {cause}"))
         for line in hints:
@@ -153,6 +156,20 @@ def _go_setting_parts(directories: Iterable[Path]) -> Iterator[_Part]:
             manual_fix = f"check `go env`; {record} is kept and may contain your old GOPROXY"
             text = "p2pmods's changes to GOPROXY and GOPRIVATE"
             yield _Part("Go settings", text, undo, manual_fix, "restore your Go settings")
+
+
+def _hint_part(directories: Sequence[Path]) -> _Part:
+    text = "the outage hint for Git's errors, in Go's module cache"
+    remove = partial(_remove_hints, directories)
+    exists = any(map(has_any_hint, directories))
+    return _Part("Git hint", text, remove, "run `go clean -modcache`", "remove the hint for Git", is_listed=exists)
+
+
+def _remove_hints(directories: Sequence[Path]) -> None:
+    for directory in directories:
+        remove_all_hints(directory)
+    if any(map(has_any_hint, directories)):
+        raise UserError("some files in Go's module cache cannot be changed")
 
 
 def _file_parts(

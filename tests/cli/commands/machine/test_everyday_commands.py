@@ -187,9 +187,10 @@ async def test_go_does_not_depend_on_the_node_if_off_or_on_fails(
 
 
 async def test_the_hint_in_gits_errors_ends_with_off_and_returns_with_on(ann: Machine) -> None:
-    os.makedirs((await ann.go_env("GOMODCACHE")).strip(), exist_ok=True)
+    clones = ann.home / (await ann.go_env("GOMODCACHE")).strip() / "cache" / "vcs"
+    os.makedirs(clones, exist_ok=True)
     await ann.set_up(*TEAM, "--private-via", "git", P2PMODS_REPLICATE="own")
-    hint = ann.data / git_hint_file.FILE_NAME
+    hint = clones / git_hint_file.FILE_NAME
     await wait_until(hint.exists)
     await succeed(ann, "off")
     assert not hint.exists()

@@ -13,6 +13,9 @@ import pytest
 import trio
 
 from p2pmods.base.errors import StoreError
+from p2pmods.builds.projects.go_cache.cache_history import CacheHistory
+from p2pmods.builds.projects.go_cache.cache_writer import CacheWriter
+from p2pmods.builds.projects.go_cache.clone_hints import CloneHints
 from p2pmods.builds.projects.retention.last_copies import LastCopies
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.commands.machine.uninstall import program_removal_command
@@ -21,6 +24,7 @@ from p2pmods.config.state import git_hint_file
 from p2pmods.config.state.data_directory import make_data_directory
 from p2pmods.config.state.joined_swarms import Memberships, PrivateSwarm
 from p2pmods.store.datadir.lifecycle import reason_not_to_delete
+from p2pmods.store.module_cache import ModuleCache
 from tests.cli.runner import answer, p2pmods_in_process
 from tests.cli.sandbox import CONFIG_HOME, GREET, Sandbox, read_until
 from tests.service_managers import SYSTEMCTL, fake_launchctl
@@ -137,9 +141,28 @@ def test_directory_that_does_not_belong_to_p2pmods_is_untouched(
 def test_the_hint_in_gits_errors_ends_even_if_the_directory_is_kept(home: Path) -> None:
     data = make_data(home / "data")
     (data / "thesis.tex").touch()
-    git_hint_file.write_git_hint(data)
+    (data / git_hint_file.OLD_FILE_NAME).write_bytes(git_hint_file.hint_content())
     assert p2pmods_in_process("uninstall", "--yes", env={"P2PMODS_DATA": str(data)}).status == 1
-    assert not (data / git_hint_file.FILE_NAME).exists()
+    assert not (data / git_hint_file.OLD_FILE_NAME).exists()
+
+
+@pytest.mark.parametrize("command", [("off",), ("uninstall", "--yes")])
+def test_the_hint_is_removed_from_every_cache_without_a_running_node(home: Path, command: tuple[str, ...]) -> None:
+    data = make_data(home / "data")
+    (data / git_hint_file.OLD_FILE_NAME).write_bytes(git_hint_file.hint_content())
+    recorded, present = caches = [ModuleCache(home / name) for name in ("recorded", "present")]
+    history = CacheHistory(data, list)
+    history.record(recorded)
+    history.save()
+    for cache in caches:
+        cache.directory.mkdir(mode=0o755)
+        CloneHints(data).add(cache, CacheWriter(cache, lambda: False), ["github.com/acme/lib"])
+        assert files_below(cache.directory)
+    done = p2pmods_in_process(*command, env={"P2PMODS_DATA": str(data), "GOMODCACHE": str(present.directory)})
+    assert done.status == 0
+    assert not list(home.glob("*/cache/vcs/*"))
+    assert not (data / git_hint_file.OLD_FILE_NAME).exists()
+    assert data.exists() == ("off" in command)
 
 
 def test_files_that_file_managers_and_editors_leave_do_not_protect_the_directory(home: Path) -> None:
