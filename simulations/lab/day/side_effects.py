@@ -116,8 +116,10 @@ class SideEffects:
         """Do the same with a web proxy that the user's shell exports, and that is the only way to the upstream."""
         proxy = self._site.proxies[Gate.WEB_PROXY]
         packages = self._catalog.spares[1::2]
+        self._repeat_setup(f"HTTP_PROXY={proxy.url_with_password}")
         with self._site.servers.only_through_web_proxy(self._site.twinned_addresses()):
             self._change_password(Gate.WEB_PROXY, packages, lambda: f"export HTTP_PROXY={proxy.url_with_password}")
+        self._repeat_setup("HTTP_PROXY=")
 
     def report_during_401(self, route: str) -> None:
         """Look at the reports, and build under `run` with a warm cache, while the hosts reject every login."""
@@ -256,6 +258,11 @@ class SideEffects:
         for laptop in self._laptops:
             self._day.shell(laptop, laptop.directory, f"go env -w GOPROXY={value}")
         self._day.shell(self._member, self._member.directory, f"{P2PMODS} on --yes")
+        self._day.expect_reconnect()
+
+    def _repeat_setup(self, variable: str) -> None:
+        """Set up the member's machine again in a shell with this variable, which the node saves."""
+        self._day.shell(self._member, self._member.directory, f"{variable} {P2PMODS} team setup --yes")
         self._day.expect_reconnect()
 
     def _usual_directories(self) -> str:
