@@ -141,7 +141,7 @@ class CacheObserver:
         wanted.targets.update(command.targets)
         if not route.cache.exists():  # It has been cleaned already.
             history.record(route.cache).files.update(*wanted.in_trees.values())
-        if command.tools:
+        if self._used_files.builds_tool(command):
             private = self._privacy.with_order(command_lists(command.settings), command.settings.get("GOPROXY", ""))
             self._privacy.remember(private)
             needs = self._used_files.record_cached_tools(command, route.cache, private)

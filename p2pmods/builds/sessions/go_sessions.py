@@ -495,17 +495,21 @@ class GoSessions:
             self._use_project(command, program, files, session.private, needs)
         return complete
 
-    async def record_build(self, command: GoCommand, program: Path) -> None:
-        """Add the project of a command that may never connect to the node, such as a build with a warm cache."""
-        if not self._is_own_command(command):
-            await self._project_reader.read(command.directory, partial(self._record_build, command, program))
+    async def record_build(self, command: GoCommand, program: Path) -> bool:
+        """Add the project of a command that may never connect to the node, such as a build with a warm cache.
+
+        Return whether the command runs in a tool's clone instead.
+        """
+        if self._is_own_command(command):
+            return False
+        return bool(await self._project_reader.read(command.directory, partial(self._record_build, command, program)))
 
     def record_download_from_git(self, command: GoCommand) -> None:
         """Report that a command has finished getting modules from Git by itself."""
         if not self._is_own_command(command):
             self._projects.on_git_download.notify(command)
 
-    def _record_build(self, command: GoCommand, program: Path) -> None:
+    def _record_build(self, command: GoCommand, program: Path) -> bool:
         with suppress(P2pmodsError, OSError):
             if (files := command.find_files()) is not None:
                 private = self._privacy.with_order(
@@ -514,7 +518,12 @@ class GoSessions:
                 self._privacy.remember(private)
                 if has_sumdb_mark(private):
                     self._privacy.remember_unchecked(path for path, _ in read_sums(files.sums).hashes)
+                if self._projects.is_tool_clone(str(files.directory), command.environment):
+                    paths = (path for path, _ in read_sums(files.sums).hashes)  # No later review will cover them.
+                    self._review.keep_private(str(files.directory), paths, private, may_wait=True)
+                    return True
                 self._use_project(command, program, files, private, None)
+        return False
 
     def _use_project(
         self,
@@ -526,7 +535,8 @@ class GoSessions:
     ) -> None:
         if files.root.suffix != ".sum":
             settings = BuildSettings(private, command.settings.get("GOTOOLCHAIN", ""))
-            self._projects.use(str(files.directory), settings, needs, BuildMode.of(command, files, program))
+            mode = BuildMode.of(command, files, program)
+            self._projects.use(str(files.directory), settings, needs, mode, environ=command.environment)
 
     def _is_own_command(self, command: GoCommand) -> bool:
         """Return whether the node itself started the command."""

@@ -29,9 +29,15 @@ async def record_projects(watcher: BuildWatcher, go_sessions: GoSessions, limits
     downloads: WeakSet[WatchedCommand] = WeakSet()
 
     async def record_project(watched: WatchedCommand) -> None:
-        if watched.running.command.loads_project:
-            await go_sessions.record_build(watched.running.command, watched.running.program)
+        command = watched.running.command
+        if command.loads_project and await go_sessions.record_build(command, watched.running.program):
+            follow_download(watched)  # It builds a tool.
         recorded[watched].set()
+
+    def follow_download(watched: WatchedCommand) -> None:
+        if watched not in downloads:
+            downloads.add(watched)
+            tasks.start_soon(record_download, watched)
 
     async def record_download(watched: WatchedCommand) -> None:
         await recorded[watched].wait()
@@ -45,9 +51,8 @@ async def record_projects(watcher: BuildWatcher, go_sessions: GoSessions, limits
             if watched not in recorded and (uses_git or compiles(command)):
                 recorded[watched] = trio.Event()
                 tasks.start_soon(record_project, watched)
-            if watched not in downloads and uses_git:
-                downloads.add(watched)
-                tasks.start_soon(record_download, watched)
+            if uses_git:
+                follow_download(watched)
 
     await trio.sleep(limits.build_poll_interval)  # The node's start goes first.
     async with open_tasks() as tasks:

@@ -10,6 +10,7 @@ from p2pmods.base.errors import UserError, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.ci import is_ci_job
 from p2pmods.builds.projects.git.location import locate, real_path
+from p2pmods.builds.projects.known.tool_clones import ToolClones
 from p2pmods.cli.terminal.output import hint_lines
 from p2pmods.go.gocmd.project import find_go_files
 
@@ -64,4 +65,6 @@ def _reason(report: ProjectsReport | ProjectsSummary, directory: str) -> str:
         return "you removed it"
     if any(row["repository"] == location.repository for row in rows):
         return "the node has noticed builds only elsewhere in its repository"
+    if ToolClones(os.environ, (row["repository"] for row in rows)).includes(location.repository or directory):
+        return "it is in a cache directory"
     return "the node has not noticed a build there"

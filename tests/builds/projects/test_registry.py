@@ -7,35 +7,16 @@ import json
 import pytest
 
 from p2pmods.base.errors import UserError
-from p2pmods.builds.projects.known.registry import MAX_MODES, BuildSettings, Committed, Projects
-from p2pmods.builds.projects.limits import ProjectLimits
+from p2pmods.builds.projects.known.registry import MAX_MODES, BuildSettings, Committed
 from p2pmods.builds.projects.requirements.needs import Needs
 from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.values.private_lists import PrivateLists
 from p2pmods.go.gocmd.build_mode import BuildMode
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.protocol.replication.needs import Need
+from tests.builds.projects.registry_home import NEEDS, PLAIN, WIDGET, RegistryHome
 
 DAY = 86400
-WIDGET = Need("example.org/widget@v1.0.0.zip", "h1:" + "A" * 43 + "=")
-NEEDS = Needs((WIDGET,), (WIDGET,))
-PLAIN = BuildSettings()
-
-
-class RegistryHome:
-    def __init__(self, home):
-        self.home, self.now = home, 1_800_000_000.0
-        self.projects = self.restart()
-
-    def restart(self, *, is_followed=False, **limits):
-        self.projects = Projects(self.home, lambda: self.now, ProjectLimits(**limits), is_followed=is_followed)
-        return self.projects
-
-    def path(self, name):
-        return str(self.home / name)
-
-    def names(self):
-        return [project.directory.removeprefix(str(self.home))[1:] for project in self.projects.all()]
 
 
 @pytest.fixture

@@ -24,7 +24,8 @@ def on_recorded(monkeypatch, listener):
     record = GoSessions.record_build
 
     async def record_and_notify(sessions, command, program):
-        await record(sessions, command, program)
+        is_tool_clone = await record(sessions, command, program)
         listener(command)
+        return is_tool_clone
 
     monkeypatch.setattr(GoSessions, "record_build", record_and_notify)

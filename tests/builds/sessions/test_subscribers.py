@@ -23,11 +23,12 @@ from p2pmods.features.build_cache.command_history import CommandHistory
 from p2pmods.features.build_cache.limits import BuildCacheLimits
 from p2pmods.features.build_cache.service import BuildCache
 from p2pmods.go.gomod.module import ModuleVersion
-from tests.builds.projects.samples import QUICK, add_project, write_files
+from tests.builds.projects.samples import HASH, QUICK, add_project, write_files
 from tests.builds.replication.replicas import wait_kept
 from tests.builds.sessions.held_commands import on_recorded, path_with_waiting_git
 from tests.go_commands import go, on_linux, project
 from tests.polling import wait_until
+from tests.sessions import sums
 from tests.world import open_cluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.go, on_linux]
@@ -67,8 +68,8 @@ class Laptop:
         directory = build_processes.temporary_directory(settings, environ)
         return directory if directory.is_relative_to(self.world.directory) else self.world.directory / "elsewhere"
 
-    async def start(self, *, has_build_cache):
-        self.client = await self.cluster.start("ann", replicate="own", environ=self.environ, mesh=False)
+    async def start(self, *, has_build_cache, **settings):
+        self.client = await self.cluster.start("ann", replicate="own", environ=self.environ, mesh=False, **settings)
         self.node = self.client.node
         projects = self.node.commands.projects.projects
         projects.on_git_download.append(lambda command: self.downloaded.append(command.directory))
@@ -172,6 +173,33 @@ async def test_download_of_named_modules_is_reported_without_its_project(laptop)
             await wait_until(lambda: tidy in laptop.recorded)
     await wait_until(lambda: named in laptop.downloaded)
     assert laptop.recorded == [tidy]
+
+
+async def test_clone_in_a_cache_is_kept_as_a_tool_and_its_private_paths_are_withheld(laptop, world):
+    await laptop.start(has_build_cache=False, module_cache=laptop.environ["GOMODCACHE"])
+    public, secret = world.publish(), "github.com/newco/secret"
+    hooks = world.directory / "hooks"
+    hooks.mkdir()
+    await go(laptop.client, project(world, [public], "hooks/first"), "mod download", **laptop.environ)
+    clone = project(world, [public, LIB], "hooks/repo", go_sum=f"{sums(world, [public])}{secret} v1.0.0 {HASH}\n")
+    (clone / "Makefile").write_text("export GOPRIVATE = github.com/newco\n")
+    shell = {"PATH": path_with_waiting_git(world.directory), "DONE": str(clone / "done"), **laptop.environ}
+    shell |= {"GOPRIVATE": "github.com/corp", "PRE_COMMIT_HOME": str(hooks)}
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(partial(go, laptop.client, clone, BUILD, check=False, **shell))
+        try:
+            await wait_until(lambda: clone in laptop.recorded)
+        finally:
+            (clone / "done").touch()
+    reports = laptop.node.commands.projects
+
+    def used():
+        return {need.name for caller, need in reports.used_files.recent() if caller.directory == str(clone)}
+
+    await wait_until(lambda: f"{public}.zip" in used())
+    assert reports.projects.find(str(clone)) is None
+    assert not [name for name in used() if secret in name]
+    assert laptop.node.privacy.is_withheld(secret)
 
 
 async def test_tool_is_reported_even_with_an_unwatched_module_cache(laptop, world):

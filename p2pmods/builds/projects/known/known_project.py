@@ -94,6 +94,7 @@ class KnownProject:
     mount: str = field(default="", kw_only=True)  # the mount point of its disk, if that is known
     missing_since: float = field(default=0.0, kw_only=True)  # when its directory was found to be gone, or 0
     is_deleted: bool = field(default=False, kw_only=True)  # its directory was still gone a month later
+    is_tool_clone: bool = field(default=False, kw_only=True)  # an earlier release took it for a project
     is_local: bool = False  # an exclusion covers it
     real_path: str = ""
     id: bytes = field(default_factory=lambda: secrets.token_bytes(ID_SIZE))

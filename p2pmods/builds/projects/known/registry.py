@@ -5,7 +5,8 @@ the disk. A project that has not been used for a month is *resting*: the node re
 reads its directory nor downloads anything for it, until a command uses it again.
 
 A project whose directory has been missing for a month has *moved on*, and protects nothing. It stays on the list,
-because its private patterns still apply, and because the clock may be wrong or the directory may be restored.
+because its private patterns still apply, and because the clock may be wrong or the directory may be restored. The
+same holds for a tool's clone that an earlier release has recorded; see `tool_clones.py`.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from p2pmods.builds.projects.known.overflow import beyond_limits
 from p2pmods.builds.projects.known.privacy_hints import Search
 from p2pmods.builds.projects.known.projects_file import ProjectsFile, Saved
 from p2pmods.builds.projects.known.spellings import Spellings, saved_paths
+from p2pmods.builds.projects.known.tool_clones import ToolClones
 from p2pmods.builds.projects.mentions.owners import NOT_SEARCHED
 from p2pmods.builds.projects.requirements.needs import Needs
 from p2pmods.config.values.private_lists import without_goproxy
@@ -142,7 +144,7 @@ class Projects:
                     if spellings := self.spellings(saved_paths(projects, self.exclusions)):
                         self.exclusions = spellings.of_exclusions(self.exclusions)
                         projects = self._under_exclusions(map(spellings.of_project, projects))
-                    self._set_all(projects)
+                    self._set_all(_with_tool_clones_marked(projects))
         return self._loaded
 
     def spellings(self, paths: Iterable[str]) -> Spellings:
@@ -172,6 +174,8 @@ class Projects:
         return [project for project in self.known() if self.has_moved_on(project)]
 
     def has_moved_on(self, project: KnownProject | Whereabouts) -> bool:
+        if _is_tool_clone(project):
+            return True
         if not project.is_deleted:
             return False
         is_removed = not project.at  # See `_remove_deleted`.
@@ -206,7 +210,15 @@ class Projects:
         return self._is_resting(project, self.clock())
 
     def _is_resting(self, project: KnownProject | Whereabouts, now: float) -> bool:
-        return not project.is_added and now - project.at >= self._limits.project_ttl
+        return _is_tool_clone(project) or (not project.is_added and now - project.at >= self._limits.project_ttl)
+
+    def is_tool_clone(self, directory: str, environ: Mapping[str, str]) -> bool:
+        """Return whether a command with `environ` builds a tool in `directory`. This may block indefinitely."""
+        if (known := self.find(directory)) is not None:
+            return known.is_tool_clone
+        repository = locate(directory).repository or real_path(directory)  # A project may have a worktree there.
+        own = {project.repository for project in self.known() if not project.is_tool_clone}
+        return repository not in own and ToolClones({**os.environ, **environ}, own).includes(repository)
 
     def unconfirmed(self) -> list[str] | None:
         """Return the directories that are hidden only because the file was damaged or deleted.
@@ -222,15 +234,21 @@ class Projects:
         return None if has_responded and not waiting else waiting
 
     def use(
-        self, directory: str, settings: BuildSettings, needs: Needs | None = None, mode: BuildMode | None = None
+        self,
+        directory: str,
+        settings: BuildSettings,
+        needs: Needs | None = None,
+        mode: BuildMode | None = None,
+        *,
+        environ: Mapping[str, str] | None = None,
     ) -> None:
-        """Record that a command has used the project in `directory`, unless the user has removed its repository.
+        """Record that a command with `environ` has used `directory`, unless that is removed or is no project.
 
         `needs` are what the command found there. A Follower knows better, so they then count only until it has read
         the project. Those of a vendored build never count, because its paths must not be reviewed without the
         privacy hints that a Follower records with them.
         """
-        if is_in_module_cache(directory):
+        if is_in_module_cache(directory) or self.is_tool_clone(directory, environ or {}):
             return
         real = real_path(directory)
         self._load()
@@ -278,7 +296,7 @@ class Projects:
                 self.exclusions.confirmed,
             ):
                 self._set_exclusions(exclusions, must_save=True)
-            added = replace(_confirmed(known, settings.private), is_added=True)
+            added = replace(_confirmed(known, settings.private), is_added=True, is_tool_clone=False)
             self._touch(added, settings, needs, mode, must_save=True)
 
     def confirm(
@@ -656,6 +674,18 @@ class Projects:
         problem = self._file.write(saved)
         if problem and must_save:
             raise UserError(problem)
+
+
+def _is_tool_clone(project: KnownProject | Whereabouts) -> bool:
+    return isinstance(project, KnownProject) and project.is_tool_clone
+
+
+def _with_tool_clones_marked(projects: Collection[KnownProject]) -> list[KnownProject]:
+    """Mark the saved projects that are clones of tools, unless the user has added their repository."""
+    repositories = {project.repository for project in projects}
+    added = {project.repository for project in projects if project.is_added}
+    marked = set(filter(ToolClones(os.environ, repositories).includes, repositories - added))
+    return [replace(item, is_tool_clone=True) if item.repository in marked else item for item in projects]
 
 
 def has_proxy(order: ProxyOrder) -> bool:

@@ -165,7 +165,7 @@ class LastCopies:
 
     def needs_of_deleted(self) -> set[Need]:
         """Return the needs of the projects that have moved on. A removed one has none."""
-        projects = self._projects.moved_on()
+        projects = [project for project in self._projects.moved_on() if not project.is_tool_clone]
         lists = {needs for item in projects for needs in (item.listed, item.fetched, item.rest)}
         return set[Need]().union(*lists)
 

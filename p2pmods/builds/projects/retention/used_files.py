@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 import trio
 
 from p2pmods.base.concurrency.ticks import next_tick
+from p2pmods.base.errors import UserError
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.base.util.listeners import Listeners
 from p2pmods.builds.projects.git.location import UNKNOWN, Location, locate, real_path
@@ -25,6 +27,7 @@ from p2pmods.builds.projects.requirements.module_graph import find_tool, graph_o
 from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.state_file import StateFile
 from p2pmods.config.values.private_lists import PrivateLists, decode_lists, encode_lists, without_goproxy
+from p2pmods.go.gocmd.project import read_sums
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.protocol.replication.needs import MAX_NAME, Need, parse_need
 
@@ -128,12 +131,32 @@ class UsedFiles:
         if self.is_recording and (tools := [target for target in targets if "@" in target]):
             self._tools[session] = tools, trio.current_time() + TOOL_TIMEOUT
 
+    def builds_tool(self, command: GoCommand) -> bool:
+        """Return whether a command builds a tool, either by its version or in the tool's clone. Blocks."""
+        return bool(command.tools or self._read_tool_clone(command))
+
+    def _read_tool_clone(self, command: GoCommand) -> list[FileKey]:
+        """Return the files in the go.sum of a command that runs in a tool's clone, and none for any other."""
+
+        def read(_directory: str) -> list[FileKey]:
+            with suppress(UserError, OSError):
+                files = command.find_files()
+                if files is not None and self._projects.is_tool_clone(str(files.directory), command.environment):
+                    sums = read_sums(files.sums)
+                    keys = (FileKey(module, kind) for module, _ in sums.modules for kind in FileKind)
+                    return [key for key in keys if sums.h1(key)]
+            return []
+
+        directory = str(command.directory)
+        return read_all([directory], read, self._limits.directory_timeout).get(directory, [])
+
     def record_cached_tools(
         self, command: GoCommand, cache: ModuleCache, private: tuple[PrivateLists, ...]
     ) -> list[Need]:
         """Record and return the files of a command's tools, which `go` may have fetched without the node. Blocks."""
         tools = filter(None, (find_tool(cache, target) for target in command.tools))
         needs = [need for tool in tools for need in _cached(cache, tool_files(cache, tool))]
+        needs += _cached(cache, self._read_tool_clone(command))
         if self.is_recording:
             directory = real_path(command.directory)
             location = read_all([directory], locate, self._limits.directory_timeout).get(directory, UNKNOWN)

@@ -291,6 +291,8 @@ class PathReviewer:
             if self._privacy.is_exported(goproxy) and not extends_upstream:  # It replaces its earlier value.
                 private = self._privacy.with_lasting_order(private)
             self._confirm(known, known.settings.private, private, is_get=True)
+        else:  # It is a tool's clone, or the user has removed it.
+            self.keep_private(directory, paths, private, may_wait=True)
 
     def _confirm(
         self,

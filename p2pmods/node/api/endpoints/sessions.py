@@ -71,7 +71,7 @@ async def _open(node: NodeServices, request: ControlRequest) -> OpenedSession:
         def use(directory: str, selected: Iterable[ModuleVersion]) -> None:
             is_read = node.projects.is_read(node.projects.find(directory))
             listed = None if is_read else reported_needs(directory, mode, pins, selected)
-            node.projects.use(directory, settings, listed, mode)
+            node.projects.use(directory, settings, listed, mode, environ=client_env.environ if client_env else None)
 
         with suppress(UserError):  # It is too large to keep.
             await trio.to_thread.run_sync(use, body["project"], await body.modules("selected", default=[]))
