@@ -199,7 +199,7 @@ async def test_clone_in_a_cache_is_kept_as_a_tool_and_its_private_paths_are_with
     await wait_until(lambda: f"{public}.zip" in used())
     assert reports.projects.find(str(clone)) is None
     assert not [name for name in used() if secret in name]
-    assert laptop.node.privacy.is_withheld(secret)
+    assert laptop.node.commands.privacy.is_withheld(secret)
 
 
 async def test_tool_is_reported_even_with_an_unwatched_module_cache(laptop, world):

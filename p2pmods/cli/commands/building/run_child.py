@@ -8,7 +8,6 @@ import os
 import signal
 import subprocess
 import sys
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -101,13 +100,14 @@ def _start(program: str, command: Sequence[str], environ: Mapping[str, str]) -> 
     if sys.platform == "win32":
         return subprocess.Popen(invocation([program, *command[1:]], environ), env=dict(environ))
     # `close_fds=False` would make Python use glibc's posix_spawn, which leaves two signals ignored.
-    start = partial(subprocess.Popen, env=dict(environ), pass_fds=_inherited_descriptors())
+    descriptors = _inherited_descriptors()
     try:
-        return start(command, executable=program)
+        return subprocess.Popen(command, executable=program, env=dict(environ), pass_fds=descriptors)
     except OSError as error:
         if error.errno != errno.ENOEXEC or _is_binary(program):
             raise
-    return start(["/bin/sh", program, *command[1:]])  # It is a script without a `#!` line.
+    # It is a script without a `#!` line.
+    return subprocess.Popen(["/bin/sh", program, *command[1:]], env=dict(environ), pass_fds=descriptors)
 
 
 def _is_binary(program: str) -> bool:
