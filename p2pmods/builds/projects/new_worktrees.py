@@ -17,6 +17,7 @@ from p2pmods.base.errors import P2pmodsError
 from p2pmods.base.system.files import modified_at
 from p2pmods.builds.projects.git.location import real_path, working_trees
 from p2pmods.builds.projects.git.repository import Repository
+from p2pmods.builds.projects.known.deletion import listed_mounts, mount_point
 from p2pmods.builds.projects.known.known_project import Committed
 from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
 from p2pmods.builds.projects.requirements.needs import needs_of
@@ -36,10 +37,12 @@ MAX_NEW_PROJECTS: Final = 16  # in one repository
 class NewWorktrees:
     """Looks for them in the repositories of the known projects.
 
-    `records` has the directory in which Git registers the worktrees of each repository that was last searched.
+    `records` has the directory in which Git registers the worktrees of each repository that was last searched. A
+    worktree is new for `max_age` seconds.
     """
 
-    def __init__(self, projects: Projects, timeout: float) -> None:
+    def __init__(self, projects: Projects, timeout: float, *, max_age: float = NEW_DURATION) -> None:
+        self._max_age = max_age
         self.records: dict[str, Path] = {}
         self._projects = projects
         self._visitor = DirectoryVisitor(timeout)
@@ -57,7 +60,7 @@ class NewWorktrees:
             records[repository] = Repository.at(Path(repository)).common_dir / "worktrees"
             if not records[repository].parent.is_dir():  # It is a bare repository.
                 records[repository] = Path(repository, "worktrees")
-            if _is_new(records[repository]):
+            if self._is_new(records[repository]):
                 found.extend(islice(self._counterparts(repository, by_repository[repository]), MAX_NEW_PROJECTS))
 
         def search_if_readable(repository: str) -> None:
@@ -70,7 +73,7 @@ class NewWorktrees:
 
     def _counterparts(self, repository: str, known: Sequence[KnownProject]) -> Iterator[KnownProject]:
         trees = [Path(tree) for tree in working_trees(repository) if tree != repository]
-        trees = [tree for tree in trees if _is_new(tree / ".git")]
+        trees = [tree for tree in trees if self._is_new(tree / ".git")]
         trees.sort(key=lambda tree: -modified_at(tree / ".git"))
         seen = set()
         for project in known:
@@ -83,6 +86,10 @@ class NewWorktrees:
                     seen.add(directory)
                     yield _counterpart(project, directory)
 
+    def _is_new(self, path: Path) -> bool:
+        modified = modified_at(path)
+        return bool(modified) and abs(time.time() - modified / 1e9) < self._max_age
+
 
 def _counterpart(project: KnownProject, directory: str) -> KnownProject:
     return replace(
@@ -91,6 +98,7 @@ def _counterpart(project: KnownProject, directory: str) -> KnownProject:
         real_path=directory,
         listed=_read_needs(directory),
         committed=Committed(),
+        mount=mount_point(directory, listed_mounts()),
         problem="",
     )
 
@@ -100,7 +108,3 @@ def _read_needs(directory: str) -> tuple[Need, ...]:
         if (files := BuildMode().find_files(Path(directory))) is not None:
             return needs_of(files.read()).listed
     return ()
-
-
-def _is_new(path: Path) -> bool:
-    return abs(time.time() - modified_at(path) / 1e9) < NEW_DURATION

@@ -256,6 +256,7 @@ class Round:
                 old.append(project.committed.old)
         if outcome.problems:
             fetched.append(project.fetched)
+            incoming = incoming or [project.committed.incoming]
             go_lines |= project.committed.go_lines
             location = location.after(project.committed.location)
             paths = {**project.committed.modules, **paths}

@@ -15,7 +15,8 @@ team announces a signed *catalog*, which lists the files of its projects in *set
 
 `cache_filler.py` puts the private modules that `go` gets from Git into Go's own module cache, and
 `cache_collector.py` stores those that `go` has fetched. `cache_observer.py` tells both what the caches have, and
-`cache_needs.py` what they should have.
+`cache_needs.py` what they should have. `cache_remover.py` takes back the added files that `cache_listings.py` finds
+in no go.sum.
 
 `extras.py` lists the files that are kept besides those of projects.
 `gate.py` decides when any of this may run, and `teammates.py` when a missing file is worth another attempt.

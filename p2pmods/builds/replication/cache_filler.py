@@ -7,14 +7,16 @@ an early `go mod download` would have done:
 
 - It adds a file only with the hash that a project's go.sum has, in the working tree or the fetched upstream of the
   current branch, and only if none of those disagree about the version.
-- It never restores a version that the cache has had, and never creates a cache.
+- It never restores a version that the user has deleted, and never creates a cache.
+- It takes back the files that no go.sum lists any longer, unless `go` has used them; see `cache_remover.py`.
 - Projects without that go.sum line get the file too, so it must satisfy the `signers` and `need` settings.
 
 `go list -m all` also reads the `.info` file of each selected version, which is added if the real one is known.
 
 The user may run `go` right after `git switch`, so a change to a working tree starts a round at once. But the user may
-also only glance at an old commit. If a tag has moved, that commit's content would then stay in the cache and break
-the current branch. So a version with several known contents waits until the working trees have *settled*.
+also only glance at an old commit. If a tag has moved, that commit's content could then break the current branch
+for good, because `go` unpacks a zip before it checks go.sum. So a version with several known contents waits until the
+working trees have *settled*.
 """
 
 from __future__ import annotations
@@ -34,6 +36,7 @@ from p2pmods.base.concurrency.supervision import call_soon, open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import P2pmodsError, StoreError, describe_error
 from p2pmods.builds.projects.change_detector import ChangeDetector
+from p2pmods.builds.projects.go_cache.added_files import AdditionWriter, is_claimed, new_addition
 from p2pmods.builds.projects.go_cache.cache_writer import CacheBeingCleaned, CacheWriter, read_chunks
 from p2pmods.builds.projects.go_cache.clone_hints import CloneHints
 from p2pmods.builds.sessions.client_process import is_cleaning_module_cache
@@ -47,6 +50,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
     from pathlib import Path
 
+    from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.builds.projects.go_cache.cache_history import CacheHistory, CacheRecord
     from p2pmods.builds.projects.known.registry import Projects
     from p2pmods.builds.projects.limits import ProjectLimits
@@ -54,6 +58,7 @@ if TYPE_CHECKING:
     from p2pmods.builds.replication.cache_collector import CacheCollector
     from p2pmods.builds.replication.cache_needs import CacheNeeds, NeededVersion
     from p2pmods.builds.replication.cache_observer import CacheObserver
+    from p2pmods.builds.replication.cache_remover import CacheRemover
     from p2pmods.builds.replication.gate import CopyGate
     from p2pmods.builds.replication.urgent_copies import UrgentCopies
     from p2pmods.config.values.private_lists import PrivateLists
@@ -79,6 +84,11 @@ class _Gap(NamedTuple):
     files: Mapping[FileKey, str]
     needs_info: bool
 
+    @property
+    def hashes(self) -> dict[FileKey, str | None]:
+        """All files to add, in the order of writing."""
+        return {**({self.info: None} if self.needs_info else {}), **self.files}
+
 
 @dataclass(slots=True)
 class _Plan:
@@ -95,8 +105,9 @@ class _Plan:
 class CacheFiller:
     """A background task that works in rounds.
 
-    The `observer` records what the caches have, the `collector` stores that, and then this class adds what they lack.
-    `copies` gets the files that only teammates have.
+    The `observer` records what the caches have, the `remover` deletes the added files that are no longer listed, the
+    `collector` stores the rest, and then this class adds what the caches lack. `copies` gets the files that only
+    teammates have.
     """
 
     def __init__(
@@ -107,6 +118,7 @@ class CacheFiller:
         *,
         observer: CacheObserver,
         collector: CacheCollector,
+        remover: CacheRemover,
         copies: UrgentCopies,
         gate: CopyGate,
         go_settings: GoSettings,
@@ -117,6 +129,7 @@ class CacheFiller:
         self._store = store
         self._observer = observer
         self._collector = collector
+        self._remover = remover
         self._copies = copies
         self._gate = gate
         self._go_settings = go_settings
@@ -126,6 +139,7 @@ class CacheFiller:
         self._is_due = trio.Event()  # set by the changes that wait neither for a poll nor for a build
         self._settled_at = -math.inf
         self._has_deferred = False
+        self._has_tree_changed = False  # since the last round began
         self._has_used_git = False  # whether a command has, since the hints were last added
         self._uses_git = False  # whether any command would, as of the last round
         self._patterns: set[Patterns] = set()  # those of the last round
@@ -144,6 +158,7 @@ class CacheFiller:
 
     def _on_tree_change(self) -> None:
         self._settled_at = trio.current_time() + self._limits.follow_interval
+        self._has_tree_changed = True
         self._wake()
 
     def _on_project_change(self, token: trio.lowlevel.TrioToken, _modules: Iterable[ModuleVersion]) -> None:
@@ -161,14 +176,17 @@ class CacheFiller:
     async def run(self) -> None:
         """Do a round whenever something has changed, until canceled."""
         history = await trio.to_thread.run_sync(self._observer.open_history)
+        if history.with_additions():  # The user may have switched branches while the node was stopped.
+            self._wake()
         on_project_change = partial(self._on_project_change, trio.lowlevel.current_trio_token())
         with self._projects.on_changed.subscribed(on_project_change):
             async with open_tasks() as tasks:
                 tasks.start_soon(self._trees.run, self._on_tree_change)
                 tasks.start_soon(self._copies.run, self._wake)
-                await self._do_rounds(history)
+                tasks.start_soon(self._remover.run, self._wake)
+                await self._do_rounds(history, tasks)
 
-    async def _do_rounds(self, history: CacheHistory) -> None:
+    async def _do_rounds(self, history: CacheHistory, tasks: Tasks) -> None:
         state: object = None
         while True:
             await self._wait_for_change(state)
@@ -176,9 +194,9 @@ class CacheFiller:
             self._private_changes_seen = self._private_changes
             state = self._state()
             try:
-                await self._do_round(history)
+                await self._do_round(history, tasks)
                 if await self._observer.have_caches_changed():  # The new go.mod files may require more versions.
-                    await self._do_round(history)
+                    await self._do_round(history, tasks)
             except (OSError, StoreError, CacheBeingCleaned):
                 state = None  # The next turn tries again.
 
@@ -208,25 +226,31 @@ class CacheFiller:
         settings = self._go_settings.current()[0], is_off(self._store.data)
         return self._projects.version, self._store.revision, settings, review
 
-    async def _do_round(self, history: CacheHistory) -> None:
+    async def _do_round(self, history: CacheHistory, tasks: Tasks) -> None:
         """Raises OSError if the history cannot be saved, StoreError or CacheBeingCleaned."""
+        has_tree_changed, self._has_tree_changed = self._has_tree_changed, False
         caches = await self._observer.look(history)
         self._patterns = {patterns for wanted in caches for patterns in wanted.patterns}
         if is_off(self._store.data):
             caches = []
+        else:
+            await self._remover.remove(history, caches, has_tree_changed=has_tree_changed)
         self._uses_git = any(wanted.uses_git() for wanted in caches)
-        self._trees.watch(self._observer.tree_files(caches))
+        self._trees.watch(self._observer.tree_files(caches) + self._remover.watched)
         for wanted in caches:
             await self._collector.collect(wanted)
-        await trio.to_thread.run_sync(history.save)
         plan = await trio.to_thread.run_sync(self._plan, history, caches, self._is_settled(), abandon_on_cancel=True)
+        await trio.to_thread.run_sync(self._record_additions, history, plan.gaps)
         self._has_deferred = plan.has_deferred
         self._copies.request(plan.lacking)
         try:
-            await self._fill(plan.gaps)
+            for gap in plan.gaps:
+                await self._add(gap)
         finally:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(history.save)
+        if undated := [gap for gap in plan.gaps if gap.needs_info and str(gap.info) not in gap.record.files]:
+            tasks.start_soon(self._copy_infos, undated)
         has_used_git, self._has_used_git = self._has_used_git, False
         await trio.to_thread.run_sync(self._add_hints, history, caches, has_used_git, abandon_on_cancel=True)
 
@@ -255,7 +279,7 @@ class CacheFiller:
             lacks_content = bool(missing) and len(missing) == len(version.needs)
             may_add_info = bool(files) or not (lacks_content or deleted)
             needs_info = version.is_selected and info in absent and may_add_info
-            if needs_info and self._store.kept.has_several_contents(module):
+            if needs_info and (self._store.kept.has_several_contents(module) or self._has_other_copy(version)):
                 needs_info = False  # The stored file may describe the other content.
             if not (files or lacking or needs_info) or not self._is_allowed(cache, version):
                 continue
@@ -267,9 +291,11 @@ class CacheFiller:
 
     def _has_moved(self, wanted: CacheNeeds, module: ModuleVersion) -> bool:
         """Return whether the store or a commit shows that the version has had several contents."""
-        needs = wanted.versions[module].needs
-        has_other_copy = any(self._store.kept.hashes(need.key) - {need.h1} for need in needs)
-        return has_other_copy or wanted.is_disputed_by_a_commit(needs)
+        version = wanted.versions[module]
+        return self._has_other_copy(version) or wanted.is_disputed_by_a_commit(version.needs)
+
+    def _has_other_copy(self, version: NeededVersion) -> bool:
+        return any(self._store.kept.hashes(need.key) - {need.h1} for need in version.needs)
 
     def _is_trusted(self, need: Need) -> bool:
         return self._store.satisfies_signers(need.key, need.h1)
@@ -279,21 +305,33 @@ class CacheFiller:
             return False
         return not any(cache.contradicts(need.key, need.h1) for need in version.needs)
 
-    async def _fill(self, gaps: list[_Gap]) -> None:
-        """Add what the store has, and only then wait for the `.info` files that teammates may have."""
+    def _record_additions(self, history: CacheHistory, gaps: Iterable[_Gap]) -> None:
+        """Save what is about to be added, except to the versions that are already the user's. Blocks."""
         for gap in gaps:
-            await self._add(gap)
-        undated = [gap for gap in gaps if gap.needs_info and str(gap.info) not in gap.record.files]
+            added = gap.record.added
+            for key, h1 in gap.hashes.items():
+                if key not in added or added[key].h1 != (h1 or ""):
+                    added[key] = new_addition(gap.cache, key, h1)
+                if is_claimed(gap.cache, key, added):
+                    del added[key]
+        history.save()
+
+    async def _copy_infos(self, undated: list[_Gap]) -> None:
+        """Get `.info` files for the next round. A silent teammate must not hold up that round."""
         new = [gap.info.module for gap in undated if gap.files]
-        if await self._copies.copy_infos(new, [gap.info.module for gap in undated]):
-            for gap in undated:
-                await self._add(gap._replace(files={}))
+
+        def count_stored() -> int:
+            return sum(self._store.has(gap.info) for gap in undated)
+
+        with suppress(OSError, StoreError):
+            before = await trio.to_thread.run_sync(count_stored)
+            was_asked = await self._copies.copy_infos(new, [gap.info.module for gap in undated])
+            if was_asked and await trio.to_thread.run_sync(count_stored) > before:
+                self._wake()
 
     async def _add(self, gap: _Gap) -> None:
-        hashes: dict[FileKey, str | None] = {gap.info: None} if gap.needs_info else {}
-        hashes |= gap.files
         try:
-            for key, h1 in hashes.items():
+            for key, h1 in gap.hashes.items():
                 if (path := await self._find_copy(key, h1)) is not None:
                     await trio.to_thread.run_sync(self._write, gap, key, path)
         except CacheBeingCleaned:
@@ -304,8 +342,8 @@ class CacheFiller:
     def _write(self, gap: _Gap, key: FileKey, path: Path) -> None:
         if gap.record.was_cleaned():
             raise CacheBeingCleaned
-        writer = CacheWriter(gap.cache, is_cleaning_module_cache, may_create=False)
-        if not writer.add(key, read_chunks(path), gap.files.get(key)):
+        writer = AdditionWriter(gap.cache, is_cleaning_module_cache, may_create=False)
+        if not writer.add_as(gap.record.added.get(key), key, read_chunks(path), gap.files.get(key)):
             return
         gap.record.files.add(str(key))
         self._store.on_read.notify([key])

@@ -68,10 +68,10 @@ class GoProcesses:
         process = self._owner(endpoints, inode, chain(known_pids, _go_pids()))
         with Inspection():
             # Until a child of `go` has started its program, such as Git, it has its parent's name and sockets.
-            if process is not None and process.pid not in known_pids and _is_named_go(parent := process.ppid()):
+            if process is not None and process.pid not in known_pids and is_named_go(parent := process.ppid()):
                 self._socket_owners.clear()
                 process = self._owner(endpoints, inode, [parent]) or process
-        if process is not None and _is_named_go(process.pid) and is_same_user_and_namespace(process):
+        if process is not None and is_named_go(process.pid) and is_same_user_and_namespace(process):
             return process
         return None
 
@@ -130,7 +130,7 @@ def _obstacle_of(process: psutil.Process) -> Obstacle | None:
     with Inspection():
         if not is_same_user_and_namespace(process) or process_name(process.pid).startswith(_FORWARDERS):
             return Obstacle.SANDBOX
-        return Obstacle.HIDDEN if _is_named_go(process.pid) else Obstacle.NAME
+        return Obstacle.HIDDEN if is_named_go(process.pid) else Obstacle.NAME
     return Obstacle.HIDDEN if is_alive(process) else None
 
 
@@ -180,11 +180,11 @@ def read_go_command(process: psutil.Process, fallback_environ: Mapping[str, str]
 
 def is_cleaning_module_cache() -> bool:
     """Return whether a `go clean` may be running, which may have `-modcache` in its arguments or GOFLAGS. Blocks."""
-    found, is_complete = _search(_is_go_clean)
+    found, is_complete = search_processes(_is_go_clean)
     return bool(found) or not is_complete
 
 
-def _search(examine: Callable[[int], T]) -> tuple[T | None, bool]:
+def search_processes(examine: Callable[[int], T]) -> tuple[T | None, bool]:
     """Return the first true result of `examine` for a process ID, and whether the last scan went without failure.
 
     It scans again for the processes that have started meanwhile, and for those that it has failed to examine.
@@ -205,7 +205,7 @@ def _search(examine: Callable[[int], T]) -> tuple[T | None, bool]:
 
 
 def _is_go_clean(pid: int) -> bool:
-    if not _is_named_go(pid):
+    if not is_named_go(pid):
         return False
     arguments = psutil.Process(pid).cmdline()[1:]
     if arguments and arguments[0].lstrip("-").startswith("C"):
@@ -240,7 +240,7 @@ def find_process_using_token(token: str) -> psutil.Process | None:
         uses_token = token in environment.get("GOPROXY", "") and environment.get("GO_TELEMETRY_CHILD") != "1"
         return process if uses_token else None
 
-    return _search(examine)[0]
+    return search_processes(examine)[0]
 
 
 def read_environment(process: psutil.Process) -> dict[str, str]:
@@ -273,12 +273,12 @@ def _go_pids() -> Iterator[int]:
     for pid in reversed(psutil.pids()):
         is_go = False
         with Inspection():
-            is_go = _is_named_go(pid)
+            is_go = is_named_go(pid)
         if is_go:
             yield pid
 
 
-def _is_named_go(pid: int) -> bool:
+def is_named_go(pid: int) -> bool:
     return GO_PROGRAM_NAME.fullmatch(process_name(pid)) is not None
 
 

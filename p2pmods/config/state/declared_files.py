@@ -70,6 +70,7 @@ class DeclaredFile(Enum):
     LISTEN_PORT = "listen.port", 0, "the default port is used", "the same"
     REPLICATE_HINTED = "replicate.hinted", 0, "nothing changes", "`status` shows its hint again"
     GIT_HOSTS = "git-hosts.json", _MIB, "a login that a Git host has rejected is tried again", "the same"
+    CACHE_ADDITIONS = "cache-additions", 16 * _MIB, "what `run` has added to Go's module cache stays", "the same"
     LAST_COPIES = "last-copies.sum", 0, "`export` misses versions", "`export` reports it"
     GITIGNORE = ".gitignore", 0, "Git may list the directory", "it is written again"
     HOME = "home", 0, "`go` or Git reports it", "they create what they need"

@@ -309,6 +309,7 @@ def _build_cache_filling(
     from p2pmods.builds.replication.cache_collector import CacheCollector
     from p2pmods.builds.replication.cache_filler import CacheFiller
     from p2pmods.builds.replication.cache_observer import CacheObserver
+    from p2pmods.builds.replication.cache_remover import CacheRemover
     from p2pmods.builds.replication.urgent_copies import UrgentCopies
 
     collector = CacheCollector(
@@ -337,6 +338,7 @@ def _build_cache_filling(
         context.store,
         observer=observer,
         collector=collector,
+        remover=CacheRemover(core.projects, tracking.follower, context.store, context.limits.projects),
         copies=UrgentCopies(copying.copier, copying.gate, core.privacy, context.limits.projects),
         gate=copying.gate,
         go_settings=core.go_settings,

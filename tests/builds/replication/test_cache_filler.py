@@ -7,7 +7,6 @@ import random
 import shutil
 import subprocess
 from dataclasses import replace
-from uuid import uuid4
 
 import psutil
 import pytest
@@ -30,8 +29,15 @@ from p2pmods.store.trust.evidence import Pin
 from p2pmods.store.trust.file_verification import ExpectedHash, admit
 from simulations.virtual.git_repos import GitHost, git
 from tests.builds.projects.samples import HASH, QUICK, add_project, project_files, write_files
-from tests.builds.replication.go_caches import environ, via_git, zips
-from tests.builds.replication.releases import WITH_GIT
+from tests.builds.replication.go_caches import (
+    clean,
+    dated_info,
+    environ,
+    start_alone,
+    start_with_copies,
+    via_git,
+    zips,
+)
 from tests.builds.replication.replicas import AGREED, has, start, wait_kept
 from tests.go_commands import link_to_go
 from tests.mesh.private_modules import LIB, fetch_statuses
@@ -73,10 +79,6 @@ def settle(monkeypatch):
     monkeypatch.setattr(CacheFiller, "__init__", register)
     monkeypatch.setattr(CacheFiller, "_state", new_state)
     return wait
-
-
-def dated_info(module):
-    return f'{{"Version":"{module.version}","Time":"2024-01-02T03:04:05Z"}}'.encode()
 
 
 async def test_what_go_has_fetched_reaches_the_module_cache_of_a_teammate(world, cluster, cache):
@@ -145,7 +147,7 @@ async def test_exactly_the_undisputed_and_allowed_pins_are_added(world, cluster,
         off.touch()
         await settle()
         before = zips(cache)
-        pinned, moved = set(), set()
+        pinned, moved, intact = set(), set(), set()
         for directory in projects:
             used = choices.sample(versions, 7)
             files = project_files(world, WIDGET, *used)
@@ -154,6 +156,7 @@ async def test_exactly_the_undisputed_and_allowed_pins_are_added(world, cluster,
             write_files(directory, files)
             pinned.update(used)
             moved.update(used[:2])
+            intact.update(used[2:])
         blocked = choices.choice(sorted(pinned - moved - removed))
         await node.control("POST", "rm", {"modules": [str(blocked)]})
         removed.add(blocked)
@@ -161,6 +164,7 @@ async def test_exactly_the_undisputed_and_allowed_pins_are_added(world, cluster,
         assert zips(cache) == before
         off.unlink()
         await settle()
+        had &= intact | removed  # The node has no copy of a blocked version, so that one stays.
         had |= pinned - moved - removed
         assert zips(cache) == had
 
@@ -175,16 +179,6 @@ async def test_a_version_that_go_has_fetched_gets_no_placeholder(world, cluster,
     await wait_until(lambda: has(node, LIB))
     await settle()
     assert not info.exists()
-
-
-def clean(cache):
-    cache.directory.rename(cache.directory.with_name(f"deleted-{uuid4()}"))
-
-
-def start_alone(cluster, cache, **settings):
-    """Start a node that gets its copies from a corporate proxy, which stands in for teammates."""
-    settings |= {"no_proxy": "", "no_sumdb": "corp.example", "mesh": False}
-    return cluster.start("ann", replicate="own", module_cache=str(cache.directory), **settings)
 
 
 @pytest.mark.parametrize("seed", range(2))
@@ -355,18 +349,6 @@ def wait_for_filler(world, cluster, monkeypatch):
         await wait_until(lambda: len(polls) > 2)
 
     return wait
-
-
-async def start_with_copies(world, cluster, cache, *modules):
-    """Start a node that has copies of these private versions, and that `go` has never had."""
-    node = await start_alone(cluster, cache, environ=WITH_GIT)
-    await wait_until((node.node.config.data / DeclaredFile.CACHE_HISTORY.file_name).exists)
-    for module in modules:
-        world.publish(module, recorded=False)
-    directory = await add_project(world, node, *modules, name="earlier")
-    await wait_until(lambda: all(has(node, module) and has(node, module, "mod") for module in modules))
-    await node.control("POST", "projects", {"action": "remove", "project": str(directory)})
-    return node
 
 
 @pytest.mark.posix("Git")

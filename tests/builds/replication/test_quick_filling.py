@@ -15,12 +15,11 @@ from p2pmods.builds.projects import change_detector
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.replication.cache_filler import CacheFiller
 from p2pmods.config.state.git_hint_file import FILE_NAME as HINT_FILE
-from p2pmods.go.gocmd.arguments import GoCommand
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.store.module_cache import ModuleCache
 from simulations.virtual.git_repos import GitHost, git
 from tests.builds.projects.samples import HASH, add_project, project_files
-from tests.builds.replication.go_caches import environ, via_git, zips
+from tests.builds.replication.go_caches import report_git_use, via_git, zips
 from tests.builds.replication.releases import WITH_GIT
 from tests.builds.replication.replicas import has_copy, start, wait_kept
 from tests.mesh.private_modules import LIB, fetch_statuses
@@ -74,10 +73,6 @@ async def start_team(world, cluster, cache, branches):
     report_git_use(bob, clone, cache)
     await wait_until(lambda: FIRST in zips(cache))
     return bob, clone
-
-
-def report_git_use(node, directory, cache):
-    node.node.commands.projects.projects.on_git_download.notify(GoCommand(directory, ["build"], environ(cache)))
 
 
 async def run_git(directory, *arguments):

@@ -24,7 +24,7 @@ def test_child_is_the_client_only_if_its_parent_lacks_the_socket(monkeypatch, pa
     ):
         own, other = (SocketAddress(ip_address("127.0.0.1"), end.getsockname()[1]) for end in (client, server))
         monkeypatch.setattr(client_process, "_go_pids", lambda: [child.pid, os.getpid()])
-        monkeypatch.setattr(client_process, "_is_named_go", lambda pid: pid in (child.pid, os.getpid()))
+        monkeypatch.setattr(client_process, "is_named_go", lambda pid: pid in (child.pid, os.getpid()))
         if not parent_has_socket:
             client.close()
         found = client_process.GoProcesses().find(SocketEndpoints(client=own, server=other), [])

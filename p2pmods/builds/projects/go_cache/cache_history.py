@@ -6,26 +6,32 @@ was deleted or never downloaded, so only this history keeps the node from puttin
 The node does not see everything. It may be stopped, or a file may come and go between two looks. So it also notes one
 file of each cache, the *sentinel*. If that is gone or has been written again, the cache was cleaned, and may have had
 any file that the working trees need. A missing or damaged history is replaced on similar assumptions.
+
+The history also has the files that the node has added, and may remove again; see `added_files.py`.
 """
 
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import chain
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from p2pmods.base.errors import InvalidPath
 from p2pmods.base.system.files import modified_at
+from p2pmods.builds.projects.go_cache.added_files import additions_to_json, parse_additions
 from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.state_file import StateFile
 from p2pmods.go.gomod.module import FileKind
+from p2pmods.store.module_cache import ModuleCache
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
-    from pathlib import Path
 
+    from p2pmods.builds.projects.go_cache.added_files import Addition
     from p2pmods.go.gomod.module import FileKey
-    from p2pmods.store.module_cache import ModuleCache
 
 MAX_CACHES: Final = 256  # Beyond this, the files of the oldest cache count for every cache.
 _SENTINEL_KEY: Final = "witness"  # in the saved history
@@ -43,10 +49,14 @@ class _Sentinel(NamedTuple):
 
 @dataclass(slots=True)
 class CacheRecord:
-    """The names of the files that one cache has had, and its sentinel unless it was empty. The methods block."""
+    """The names of the files that one cache has had, and its sentinel unless it was empty. The methods block.
+
+    `added` has the files that the node has added or is about to add, for as long as it may remove them.
+    """
 
     files: set[str] = field(default_factory=set)
     sentinel: _Sentinel | None = None
+    added: dict[FileKey, Addition] = field(default_factory=dict)
 
     def was_cleaned(self) -> bool:
         """Return whether the cache has been cleaned since the last call of `update`."""
@@ -60,12 +70,23 @@ class CacheRecord:
         self.sentinel = sentinel
         return was_cleaned
 
+    def prepare_removal(self, cache: ModuleCache, leaving: Collection[FileKey]) -> None:
+        """Forget that the cache has had the files that the node is about to delete, because that is no clean."""
+        self.files.difference_update(map(str, leaving))
+        paths = {os.path.realpath(cache.download / key.url_path) for key in leaving}
+        if self.sentinel is not None and os.path.realpath(self.sentinel.path) in paths:
+            sentinel = _choose_sentinel(cache, (), leaving)
+            if not self.was_cleaned():
+                self.sentinel = sentinel
 
-def _choose_sentinel(cache: ModuleCache, private: Collection[FileKey]) -> _Sentinel | None:
+
+def _choose_sentinel(
+    cache: ModuleCache, private: Collection[FileKey], leaving: Collection[FileKey] = ()
+) -> _Sentinel | None:
     """Return a go.mod, which `go` never rewrites. A private one is best, because users may delete only those."""
     for key in chain(sorted(private), (key for key, _ in cache.scan())):
         path = str(cache.download / key.url_path)
-        if key.kind is FileKind.MOD and (modified := modified_at(path)):
+        if key.kind is FileKind.MOD and key not in leaving and (modified := modified_at(path)):
             return _Sentinel(path, modified)
     return None
 
@@ -90,6 +111,15 @@ class CacheHistory:
             self._anywhere |= self._records.pop(next(iter(self._records))).files
         return record
 
+    def with_additions(self) -> list[tuple[ModuleCache, CacheRecord]]:
+        """Return the caches that have added files, even if no project uses them any longer."""
+        found = []
+        for directory, record in self._records.items():
+            if record.added:
+                with suppress(InvalidPath):
+                    found.append((ModuleCache(Path(directory)), record))
+        return found
+
     def has_had(self, record: CacheRecord, key: FileKey) -> bool:
         return str(key) in record.files or str(key) in self._anywhere
 
@@ -98,11 +128,17 @@ class CacheHistory:
         if self._file.is_held and (saved := self._file.load(_parse)):
             anywhere, records = saved
             self._anywhere.update(anywhere, *(record.files for record in records.values()))
+            for directory, record in records.items():
+                self._records.setdefault(directory, CacheRecord()).added |= record.added
         state = self._state()
         if state == self._saved_state:
             return
         caches = {
-            directory: {"files": sorted(record.files), _SENTINEL_KEY: record.sentinel}
+            directory: {
+                "files": sorted(record.files),
+                _SENTINEL_KEY: record.sentinel,
+                "added": additions_to_json(record.added),
+            }
             for directory, record in self._records.items()
         }
         if problem := self._file.save({"anywhere": sorted(self._anywhere), "caches": caches}):
@@ -110,16 +146,21 @@ class CacheHistory:
         self._saved_state = state
 
     def _state(self) -> object:
-        """Return a value that changes with the history, whose sets only grow."""
-        return [(directory, len(record.files), record.sentinel) for directory, record in self._records.items()]
+        """Return a value that changes with the history."""
+        return [
+            (directory, record.files.copy(), record.sentinel, record.added.copy())
+            for directory, record in self._records.items()
+        ]
 
 
 def _parse(saved: Any) -> tuple[set[str], dict[str, CacheRecord]]:
-    records = {
-        directory: CacheRecord(_parse_names(item["files"]), _parse_sentinel(item[_SENTINEL_KEY]))
-        for directory, item in saved["caches"].items()
-    }
+    records = {directory: _parse_record(item) for directory, item in saved["caches"].items()}
     return _parse_names(saved["anywhere"]), records
+
+
+def _parse_record(saved: Any) -> CacheRecord:
+    added = parse_additions(saved.get("added", {}))  # Earlier releases save none.
+    return CacheRecord(_parse_names(saved["files"]), _parse_sentinel(saved[_SENTINEL_KEY]), added)
 
 
 def _parse_names(saved: Any) -> set[str]:

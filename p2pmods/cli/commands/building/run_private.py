@@ -254,7 +254,7 @@ class PrivateRoute:
         from p2pmods.cli.modules.get_direct import add_listed_files
 
         files = {key: self._project.sums.h1(key) for key in needed if key.module in available}
-        add_listed_files(self._session, self._cache.directory, files)
+        add_listed_files(self._session, self._cache.directory, files, self._data)
 
     def _publish_advice(self, names: Sequence[str]) -> list[str]:
         if not names or self._node_report is None:
