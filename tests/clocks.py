@@ -39,6 +39,9 @@ class IdleClock(trio.abc.Clock, trio.abc.Instrument):
     def current_time(self) -> float:
         return self._now + (time.perf_counter() - self._measured_at) * BUSY_RATE
 
+    def jump(self, seconds: float) -> None:
+        self._now += seconds
+
     def deadline_to_sleep_time(self, deadline: float) -> float:
         # Poll before waiting. If I/O is ready already, a pause of the process must not count as a wait for it.
         return 0 if self._has_worked else deadline - self.current_time()

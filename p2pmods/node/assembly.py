@@ -101,17 +101,17 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
     status: StatusReporter = StatusReporter(
         context, core, upstream, sumdb, ingest, fetch, sharing, control.go_sessions, api
     )
-    files = partial(_state_files, context, core, fetch, replication)
+    files = partial(_state_files, context, core, upstream, fetch, replication)
     saves = PendingSaves(files, context.limits.projects.poll_interval)
     cleanup.callback(saves.finish)
     return NodeParts(context, core, upstream, sumdb, ingest, fetch, replication, sharing, control, api, saves)
 
 
 def _state_files(
-    context: NodeContext, core: CoreParts, fetch: FetchParts, replication: ReplicationParts
+    context: NodeContext, core: CoreParts, upstream: UpstreamParts, fetch: FetchParts, replication: ReplicationParts
 ) -> list[StateFile]:
     """Return the files to flush. The rosters and the cache history are flushed in each round of their own tasks."""
-    files = [*core.privacy.files, core.names.file, context.store.vanished.file]
+    files = [*core.privacy.files, core.names.file, context.store.vanished.file, upstream.logins.file]
     files += core.projects.file, fetch.used_files.file, replication.reports.last_copies.file
     if replication.seed_queue is not None:
         files.append(replication.seed_queue.file)

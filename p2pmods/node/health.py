@@ -58,6 +58,7 @@ def health_report(upstream: UpstreamStatistics, meshes: Sequence[Mesh]) -> Healt
             {"host": name, "reason": host.last_failure or "", "code": host.failure_code}
             for name, host in failing.items()
         ],
+        "rejected_logins": [{"host": login.host, "source": login.source.value} for login in upstream.paused_logins],
         "captive": upstream.is_captive,
     }
     if not meshes:

@@ -124,7 +124,7 @@ def named(names):
 
 # The files of one case are lost together. A guarded file is lost alone, because another's loss might cover for it.
 GUARDED = named("PRIVATE UNCHECKED WITHHELD FIRMLY_WITHHELD PROJECTS LAST_NEEDS")
-RETRIED = named("CATALOGS CACHE_HISTORY ROSTER USED VANISHED NAMES")
+RETRIED = named("CATALOGS CACHE_HISTORY ROSTER USED VANISHED NAMES LOGINS")
 ESSENTIAL = named("CONFIG IDENTITY SETUP TOKENS")  # No node starts while one of these is damaged.
 CONTENT = named("MODULES PINNED")  # These are the protected files themselves.
 CASES = [

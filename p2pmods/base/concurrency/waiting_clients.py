@@ -33,6 +33,7 @@ from p2pmods.base.concurrency.request_context import RequestContext, current_con
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+    from contextlib import AbstractContextManager
 
     from p2pmods.base.concurrency.request_context import ClientEnv, WebRouteChoice
 
@@ -42,6 +43,7 @@ class _Client:
     """One request that a client is waiting for."""
 
     started_at: float  # the trio time of its command's first request
+    is_command: bool  # false for background work that only has the patience of a client
     joined: set[Waiters] = field(default_factory=set)  # all work that it has waited for
 
 
@@ -83,10 +85,15 @@ class Waiters:
         self._dependencies: list[Waiters] = []  # the work that this work is waiting for
         self._reasons: list[Callable[[], bool]] = []  # each reports whether someone needs this work
         self._sleepers: list[trio.CancelScope] = []  # the blocks under `until_client_waits`
+        self._command_sleepers: list[trio.CancelScope] = []  # the blocks under `until_command_waits`
 
     @property
     def has_clients(self) -> bool:
         return bool(self._clients)
+
+    @property
+    def has_command(self) -> bool:
+        return any(client.is_command for client in self._clients)
 
     def has_client_since(self, time: float) -> bool:
         """Return whether the command of a waiting client was already running at the trio time `time`."""
@@ -133,6 +140,9 @@ class Waiters:
                 scope.deadline = math.inf if self.has_clients else deadline
             for sleeper in self._sleepers:
                 sleeper.cancel()
+        if self._command_sleepers and self.has_command:
+            for sleeper in self._command_sleepers:
+                sleeper.cancel()
         for dependency in self._dependencies:
             dependency._update_clients(joining=joining, leaving=leaving)
 
@@ -177,8 +187,9 @@ def as_waiting_client(context: RequestContext | None = None) -> Iterator[None]:
 
     Background work that uses this must set a deadline of its own.
     """
+    is_command = context is not None or has_waiting_command()
     context = context or current_context()._replace(started_at=math.inf)
-    client = _Client(min(context.started_at, trio.current_time()))
+    client = _Client(min(context.started_at, trio.current_time()), is_command)
     waiters = Waiters()
     waiters._update_clients(joining=[client])
     is_answered = False
@@ -222,6 +233,12 @@ def has_waiting_client() -> bool:
     return waiters is not None and waiters.has_clients
 
 
+def has_waiting_command() -> bool:
+    """Like `has_waiting_client`, but background work under `as_waiting_client` does not count."""
+    waiters = current_waiters()
+    return waiters is not None and waiters.has_command
+
+
 def waiting_client_check() -> Callable[[], bool]:
     """Return a function that evaluates `has_waiting_client` for the calling task. Any task may call it later."""
     waiters = current_context().waiters
@@ -239,18 +256,28 @@ def needed_while(is_needed: Callable[[], bool]) -> Iterator[None]:
         waiters._reasons.remove(is_needed)
 
 
-@contextmanager
-def until_client_waits() -> Iterator[None]:
+def until_client_waits() -> AbstractContextManager[None]:
     """Cancel the block as soon as a client is waiting for the calling task's work."""
     waiters = current_waiters() or Waiters()
+    return _until_woken(waiters._sleepers, is_over=waiters.has_clients)
+
+
+def until_command_waits() -> AbstractContextManager[None]:
+    """Cancel the block as soon as `has_waiting_command` is true."""
+    waiters = current_waiters() or Waiters()
+    return _until_woken(waiters._command_sleepers, is_over=waiters.has_command)
+
+
+@contextmanager
+def _until_woken(sleepers: list[trio.CancelScope], *, is_over: bool) -> Iterator[None]:
     with trio.CancelScope() as scope:
-        if waiters.has_clients:
+        if is_over:
             scope.cancel()
-        waiters._sleepers.append(scope)
+        sleepers.append(scope)
         try:
             yield
         finally:
-            waiters._sleepers.remove(scope)
+            sleepers.remove(scope)
 
 
 async def wait_for_client() -> None:

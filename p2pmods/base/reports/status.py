@@ -132,11 +132,19 @@ class FailingHost(TypedDict):
     code: NotRequired[str]  # a `problems.Code`, or empty
 
 
+class RejectedLogin(TypedDict):
+    """A login that background work has stopped sending."""
+
+    host: str
+    source: str  # "goauth" (which includes netrc), "goproxy" or "web_proxy"
+
+
 class HealthReport(TypedDict):
     """Problems in the node's environment. The optional keys need a mesh."""
 
     clock_error: float | None  # seconds by which the local clock is ahead of the upstream's
     failing: list[FailingHost]
+    rejected_logins: NotRequired[list[RejectedLogin]]
     captive: bool  # whether a captive portal responds instead of the upstream
     mdns: NotRequired[str | None]  # why mDNS is not working although it is enabled
     silent: NotRequired[int]  # nodes that mDNS discovered but that do not respond

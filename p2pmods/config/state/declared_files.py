@@ -51,6 +51,7 @@ class DeclaredFile(Enum):
     VANISHED = "vanished.json", 64 * _MIB, "the vanished versions will be checked again", "the same", Care.RETRIED
     SEED = "seed.json", 16 * _MIB, "the seed starts with an empty queue", "the same", Care.RETRIED
     NAMES = "names.json", _MIB, "peers have no names until they connect", "the same", Care.RETRIED
+    LOGINS = "logins.json", _MIB, "background work tries a rejected login again", "the same", Care.RETRIED
     MEMBERS = "members/{}", 256 * _KIB, "peers must be discovered again", "the same", Care.RETRIED
 
     # Written by commands, or on their behalf

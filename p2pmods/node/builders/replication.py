@@ -289,7 +289,11 @@ def _build_keeper(
     )
     downloader = Downloader(fetch.fetcher, copying.copier, ingest.prover, privacy, upstream.client.download_pacer)
     teammates = Teammates(core.swarms.meshes, lambda: replicator and replicator.catalog_cursors())
-    retries = RetrySchedule(teammates, lambda: not upstream.client.state.is_down, copying.gate, privacy, limits)
+
+    def is_online() -> bool:
+        return not upstream.client.state.is_down and not upstream.client.paused_logins
+
+    retries = RetrySchedule(teammates, is_online, copying.gate, privacy, limits)
     return Keeper(files, downloader, retries, copying.gate, privacy, limits)
 
 

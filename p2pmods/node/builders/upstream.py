@@ -17,6 +17,8 @@ from p2pmods.proxy.maintenance.disk_limit import limit_in_bytes
 from p2pmods.sources.upstream.clearance import may_request
 from p2pmods.sources.upstream.goproxy_list import Upstream
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
+from p2pmods.sources.upstream.net.login_guard import LoginGuard
+from p2pmods.sources.upstream.net.login_history import LoginHistory
 from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.sources.upstream.proxy.outage_probe import OutageProbe
 from p2pmods.sources.upstream.vcs.client import VersionControl
@@ -40,6 +42,7 @@ class UpstreamParts:
     proxy: ProxyClient
     vcs: VersionControl
     clock: CheckedClock
+    logins: LoginHistory
 
     async def start(self, background: Tasks) -> None:
         """Start the background tasks of the clients."""
@@ -53,6 +56,7 @@ def build_upstream(context: NodeContext, core: CoreParts) -> UpstreamParts:
     """Build the upstream clients. The caller must close `proxy` after all tasks have ended."""
     config, environ = context.config, context.environ
     reachability = HostReachability(forced=config.offline)
+    logins = LoginHistory(config.data)
     proxy = ProxyClient(
         reachability,
         limits=context.limits.upstream,
@@ -60,6 +64,7 @@ def build_upstream(context: NodeContext, core: CoreParts) -> UpstreamParts:
         network=core.network,
         environ=environ,
         goauth=partial(core.go_settings.get, "GOAUTH"),
+        logins=LoginGuard(logins),
         public_peers=core.swarms.may_serve_strangers,
     )
     # Built even if the node finds no `go` command, because the environment of a `p2pmods run` may have one.
@@ -78,7 +83,7 @@ def build_upstream(context: NodeContext, core: CoreParts) -> UpstreamParts:
         rejected_logins=RejectedLogins(config.data),
     )
     client = Upstream(core.privacy, client=proxy, vcs=vcs, reachability=reachability)
-    return UpstreamParts(client=client, proxy=proxy, vcs=vcs, clock=CheckedClock(client.statistics))
+    return UpstreamParts(client=client, proxy=proxy, vcs=vcs, clock=CheckedClock(client.statistics), logins=logins)
 
 
 def _max_clone_bytes(context: NodeContext) -> float:

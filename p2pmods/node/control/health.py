@@ -307,9 +307,22 @@ def unsupported_go(report: StatusReport) -> Iterator[Finding]:
         yield notice("commands", text, "upgrade p2pmods")
 
 
+def _rejected_logins(report: StatusReport) -> Iterator[Finding]:
+    fixes = {
+        "goproxy": "update the password in GOPROXY",
+        "web_proxy": f"update the password in HTTPS_PROXY and HTTP_PROXY, and run `{suggest('on')}`",
+    }
+    for login in report["health"].get("rejected_logins", []) if "health" in report else []:
+        text = f"{login['host']} rejected your login, so background downloads are paused"
+        fix = fixes.get(login["source"], "update the login in your netrc file or GOAUTH")
+        yield failed("login", text, f"{fix}; if it is correct, download any module with `go` to resume")
+
+
 def _upstream(report: StatusReport) -> Iterator[Finding]:
     health = report.get("health")
     failing = health["failing"] if health else []
+    if health and any(login["source"] == "web_proxy" for login in health.get("rejected_logins", [])):
+        return  # That is why the upstream is unreachable.
     hints: dict[str, str] = {
         Code.CERTIFICATE_DATES: "check that the system clock is correct",
         Code.CERTIFICATE_UNTRUSTED: "if a corporate proxy inspects TLS, add its CA certificate to the system trust "
@@ -614,6 +627,7 @@ CHECKS: Final[tuple[tuple[Callable[[StatusReport], bool], Callable[[StatusReport
     (_running, _private_patterns),
     (_running, _uninspected),
     (_running, unsupported_go),
+    (_running, _rejected_logins),
     (_running, _upstream),
     (_running, _old_answers),
     (_running, _clock),

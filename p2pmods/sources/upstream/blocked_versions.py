@@ -31,6 +31,8 @@ from p2pmods.go.gomod.gosumdb import PUBLIC_NAME
 from p2pmods.sources.upstream.clearance import ZIP_CONTROL_PATH
 from p2pmods.sources.upstream.errors import (
     FailedAttempt,
+    LoginPaused,
+    LoginRejected,
     MalwareNotice,
     MalwareRefusal,
     PolicyRefusal,
@@ -328,11 +330,11 @@ class PolicyClient:
     ) -> ResponseHead | None:
         """Send a HEAD request and return the response, or None unless it shows that the zip exists.
 
-        Raises Unreachable.
+        Raises Unreachable, and the errors that a GET would only repeat at the cost of another rejected login.
         """
         try:
             head = await self._client.probe_zip(base, path, b"HEAD", client_env, has_range=state.has_range)
-        except Unreachable:
+        except (Unreachable, LoginRejected, LoginPaused):
             raise
         except UpstreamFailed:
             return None

@@ -102,6 +102,10 @@ class Postponed(UpstreamUnavailable):
     """No command needs the request, and the host has recently responded with 429 or the connection is metered."""
 
 
+class LoginPaused(Postponed):
+    """The login was rejected, and no command depends on the node to send it again; see `net/login_guard.py`."""
+
+
 class Withheld(UpstreamUnavailable):
     """The request was not sent, because its recipient must not see the module path. The host has not failed."""
 

@@ -67,6 +67,7 @@ if TYPE_CHECKING:
     from p2pmods.config.privacy.privacy import Privacy, Route
     from p2pmods.go.gomod.goproxy import ProxyStep
     from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
+    from p2pmods.sources.upstream.net.login_guard import PausedLogin
     from p2pmods.sources.upstream.proxy.client import ProxyClient
     from p2pmods.sources.upstream.proxy.hosts import HostStatistics
     from p2pmods.sources.upstream.proxy.ranges import RemoteZip
@@ -127,6 +128,7 @@ class UpstreamStatistics:
     hosts: tuple[HostStatistics, ...]
     fetching: tuple[FileKey, ...] = ()
     is_tried: bool = True
+    paused_logins: tuple[PausedLogin, ...] = ()
 
 
 class _Clients(NamedTuple):
@@ -178,6 +180,11 @@ class Upstream:
     def may_send_credentials(self) -> bool:
         """Whether a request to any of the proxies may carry this user's credentials."""
         return not all(self._client.is_anonymous(step.url) for step in self.steps if step.url is not None)
+
+    @property
+    def paused_logins(self) -> tuple[PausedLogin, ...]:
+        """The rejected logins because of which background work is paused."""
+        return self._client.paused_logins(step.url for step in self.steps if step.url is not None)
 
     def _new_clients(self, steps: tuple[ProxyStep, ...]) -> _Clients:
         sumdb = partial(SumdbAccess, _without_final_pipe(steps), reachability=self.reachability)
@@ -428,6 +435,7 @@ class Upstream:
                 if trio.current_time() < ended + self._client.limits.recent_file_duration
             ),
             not self.reachability.is_untried,
+            self.paused_logins,
         )
 
     def _ends_at_dead_proxy(self, steps: tuple[ProxyStep, ...]) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
 import trio
@@ -15,7 +16,7 @@ from p2pmods.sources.upstream.net.circuit_breaker import needs_answer
 from p2pmods.sources.upstream.net.streams import ConnectFailed
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Iterator
 
     from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 
@@ -54,6 +55,16 @@ class ConnectWatchdog:
         self._unresponsive_timeout = unresponsive_timeout
         self._connect_timeout = connect_timeout
         self._last_reply_at: float | None = None  # when the last step completed
+        self._resumed: trio.Event | None = None  # see `suspended`
+
+    @contextmanager
+    def suspended(self) -> Iterator[None]:
+        """Do not time out during the block, which deals with a reply and has its own deadline."""
+        done = self._resumed = trio.Event()
+        try:
+            yield
+        finally:
+            done.set()
 
     def step_done(self, *, by_host: bool = True) -> None:
         """Record that a step has completed. `by_host` is false if an intermediary replied, such as a resolver."""
@@ -108,6 +119,10 @@ class ConnectWatchdog:
             with lag_tolerant_timeout(remaining):
                 await trio.sleep_forever()
             await trio.lowlevel.checkpoint_if_cancelled()  # the connection may have succeeded at the same instant
+        if self._resumed is not None and not self._resumed.is_set():
+            await self._resumed.wait()
+            self._last_reply_at = trio.current_time()
+            await self._wait_for_timeout(seconds)
 
     def _deadline(self, seconds: float) -> float:
         if self._last_reply_at is not None:

@@ -6,7 +6,7 @@ import struct
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.util.addresses import parse_ip
-from p2pmods.sources.upstream.net.streams import ConnectFailed
+from p2pmods.sources.upstream.net.streams import ConnectFailed, ProxyLoginRejected
 
 if TYPE_CHECKING:
     from p2pmods.sources.upstream.net.streams import Stream
@@ -40,7 +40,7 @@ async def connect_through(stream: Stream, host: str, port: int, login: tuple[byt
     if method == _PASSWORD and login is not None:
         await stream.send(b"\x01" + b"".join(map(_length_prefixed, login)))
         if (await reader.read(2))[1] != 0:
-            raise ConnectFailed("the SOCKS proxy rejected the username or password")
+            raise ProxyLoginRejected("the SOCKS proxy rejected the username or password")
     elif method != _NO_LOGIN:
         raise ConnectFailed("the SOCKS proxy requires authentication")
     await stream.send(bytes([_VERSION, 1, 0]) + _encode_address(host) + struct.pack(">H", port))

@@ -39,6 +39,10 @@ class ConnectFailed(Exception):
     """The connection could not be established, because of TCP, TLS or a web proxy."""
 
 
+class ProxyLoginRejected(ConnectFailed):
+    """A web proxy has responded with 407, or a SOCKS proxy has rejected the password."""
+
+
 class ConnectionLost(Exception):
     """The connection closed too early, or the other end violated the protocol."""
 

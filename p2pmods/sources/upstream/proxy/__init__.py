@@ -11,4 +11,5 @@ Start with `client.py`, which follows a request through retries and redirects. T
 - `pacing.py` spreads out background work, and `rate_limit_wait.py` lets a command sit out a 429.
 - `goauth.py` and `client_env.py` provide credentials, `credentials.py` chooses among them, and
   `anonymous_request_rules.py` keeps them out of requests for peers.
+- `proxy_logins.py` and `web_proxy_logins.py` stop background work from repeating a rejected login.
 """

@@ -5,8 +5,8 @@ A request passes through these layers of `ProxyClient`, from the outside in:
 1. `_request` describes it. `_send_in_turn` waits for a concurrency slot, and with a background zip also for the
    uplink. `_send_and_record` checks the host's circuit breaker, finds the credentials, and records the result.
 2. `_retry` repeats it with backoff after temporary failures and rate limits. A zip resumes where it stopped.
-3. `_attempt` reconnects if the request stalls, and `RequestCredentials` repeats it with other credentials after a
-   4xx response.
+3. `_attempt` reconnects if the request stalls. `ProxyLogins` holds back background work whose login may be rejected,
+   and `RequestCredentials` repeats the request with other credentials after a 4xx response.
 4. `Exchanges.run` sends the request, follows redirects, and passes the body to a `Transfer`.
 
 Most timeouts are suspended while a client is waiting (see `base/concurrency/waiting_clients.py`). That does not apply
@@ -20,6 +20,7 @@ import os
 import random
 import time
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Final
 
@@ -36,6 +37,7 @@ from p2pmods.sources.upstream.clearance import Clearance, names_no_module
 from p2pmods.sources.upstream.errors import (
     Abandoned,
     CaptivePortal,
+    LoginPaused,
     Postponed,
     RateLimited,
     Unreachable,
@@ -46,7 +48,14 @@ from p2pmods.sources.upstream.errors import (
 )
 from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
 from p2pmods.sources.upstream.net.connect_watchdog import ConnectTimeout
-from p2pmods.sources.upstream.net.streams import ConnectFailed, ConnectionLost, is_refusal, root_cause_message
+from p2pmods.sources.upstream.net.login_guard import LoginGuard, LoginSource, PausedLogin
+from p2pmods.sources.upstream.net.streams import (
+    ConnectFailed,
+    ConnectionLost,
+    ProxyLoginRejected,
+    is_refusal,
+    root_cause_message,
+)
 from p2pmods.sources.upstream.net.web_routes import MAX_ROUTES
 from p2pmods.sources.upstream.proxy.anonymous_request_rules import (
     AnonymityRules,
@@ -74,10 +83,11 @@ from p2pmods.sources.upstream.proxy.retries import RetrySchedule
 from p2pmods.sources.upstream.proxy.transfer import BodyStarted, RangeProbe, Transfer
 from p2pmods.sources.upstream.proxy.uplink import Uplink, ZipPriority
 from p2pmods.sources.upstream.proxy.url import RequestUrl, parse_request_url, upstream_name
+from p2pmods.sources.upstream.proxy.web_proxy_logins import web_login_of
 from p2pmods.sources.upstream.sink import NULL_LISTENER, BytesSink, Sink, TransferListener
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping
 
     from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
     from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
@@ -105,6 +115,7 @@ class ProxyClient:
         environ: Mapping[str, str] | None = None,
         goauth: Callable[[], str] = str,
         netrc: Mapping[str, Headers] | None = None,
+        logins: LoginGuard | None = None,
         public_peers: Callable[[], bool] = lambda: False,
         random_fraction: Callable[[], float] = random.random,
         clock: Callable[[], float] = time.time,
@@ -112,13 +123,14 @@ class ProxyClient:
         """`environ` defaults to this process's environment, and `netrc` to the netrc file of that environment.
 
         `goauth` returns the current value of GOAUTH. While `public_peers()` is true, anonymous requests may be made
-        for anyone, so none of them goes to an internal host. Without `clearance`, no module path is sent.
+        for anyone, so none of them goes to an internal host. Without `clearance`, no module path is sent. A
+        client that does background work needs `logins`.
         """
         environ = os.environ if environ is None else environ
         self.reachability = reachability
         self.limits = limits
         self.last_success: float | None = None  # the Unix time at which any host last delivered a file
-        self._pool = ConnectionPool(environ, self.limits.idle_timeout)
+        self._pool = ConnectionPool(environ, self.limits.idle_timeout, logins)
         self.web_routes = self._pool.routes
         self.uplink = Uplink()
         self._network = network or NetworkPolicy()
@@ -127,7 +139,7 @@ class ProxyClient:
         self._uses_go_mirror = True  # whether the latest request for a module went there
         self.host_checker = HostChecker(self._pool, reachability, self.limits)
         self._goauth = GoAuth(environ, goauth, netrc=netrc)
-        self._credentials = RequestCredentials(self._goauth, self.host_checker)
+        self._credentials = RequestCredentials(self._goauth, self.host_checker, logins)
         self._anonymity = AnonymityRules(self._pool, self._goauth, public_peers=public_peers)
         self._random = random_fraction
         self._clock = clock
@@ -135,7 +147,7 @@ class ProxyClient:
         self._hosts: BoundedDict[tuple[str, str | None], UpstreamHost] = BoundedDict(MAX_ROUTES)
         self._bases: dict[str, str] = {}  # the most recently used proxy URL for each `host:port`
         self._network_changed_at = -math.inf
-        self.exchanges = Exchanges(self._pool, self.host_checker, self._anonymity, clearance, limits, clock)
+        self.exchanges = Exchanges(self._pool, self.host_checker, self._anonymity, clearance, limits, clock, logins)
 
     async def get(self, base: str, path: str, kind: ResourceKind) -> bytes:
         """Return the file at `path` (with Go's case escapes) under the proxy URL `base`. Raises UpstreamFailed."""
@@ -283,6 +295,7 @@ class ProxyClient:
             await await_or_unresponsive(url, watchdog.watch(check))
         elif credentials := await self._credentials.find(url, request.goauth):
             request.url = parse_request_url(base, request.path, credentials, any_port=request.goauth.matches_any_port)
+        self._credentials.leave_to_go(request, self._pool.connection_key(url).via)
         request.deadline = started + self.limits.total_timeout(request.kind)
         request.is_public = request.kind is ResourceKind.ZIP and self.is_anonymous(base)
         request.uses_goauth = not request.is_chosen_by_others and url.scheme == "https" and not parse_url(base).user
@@ -339,13 +352,16 @@ class ProxyClient:
         return frozenset(self._bases).union(self.host_checker.external_hosts)
 
     async def probe(self, authority: str) -> None:
-        """Request _PROBE_PATH from a previously contacted host, and tell `reachability` whether it responds."""
+        """Request _PROBE_PATH from a previously contacted host, and tell `reachability` whether it responds.
+
+        Any response will do, so the request has no login for the host.
+        """
         if authority not in self._bases:
             await self.host_checker.probe(authority)
             return
         started = trio.current_time()
         base = self._bases[authority]
-        url = parse_request_url(base, _PROBE_PATH, self._goauth.cached() or {})
+        url = replace(parse_request_url(base, _PROBE_PATH, {}), credentials=())
         transfer = Transfer(url.name, ResourceKind.SUMDB, BytesSink())
         deadline = started + self.limits.total_timeout(ResourceKind.SUMDB)
         error: UpstreamFailed | None = None
@@ -356,6 +372,8 @@ class ProxyClient:
             )
         except Retryable as retryable:
             error = retryable.error
+        except LoginPaused:  # The web proxy was not asked.
+            return
         except UpstreamFailed as failure:
             error = failure
         if isinstance(error, Unreachable):
@@ -374,6 +392,18 @@ class ProxyClient:
             own = host.statistics()
             merged[authority] = own.including(merged[authority]) if authority in merged else own
         return tuple(merged[authority] for authority in self._bases | merged if authority in merged)
+
+    def paused_logins(self, bases: Iterable[str]) -> tuple[PausedLogin, ...]:
+        """Return the rejected logins that hold back background work: for the proxies at `bases`, or web proxies."""
+        paused = []
+        for base in bases:
+            with suppress(UpstreamFailed):  # It is not an HTTP URL.
+                if self.exchanges.logins.is_paused(base, self._goauth):
+                    source = LoginSource.GOPROXY if parse_url(base).user else LoginSource.GOAUTH
+                    paused.append(PausedLogin(_base_url(base).host_header, source))
+        web_logins = (web_login_of(self._pool.paused_proxy(_base_url(base))) for base in self._bases.values())
+        paused += [PausedLogin(login.host, LoginSource.WEB_PROXY) for login in web_logins if login is not None]
+        return tuple(dict.fromkeys(paused))
 
     def link(self, base: str) -> LinkEstimate | None:
         """Return the estimates for the proxy at the URL `base`, or None if it has not been contacted."""
@@ -522,9 +552,8 @@ class ProxyClient:
                 reachability = self.host_checker.reachability_for(request.url)
                 reachability.end_silence(request.url.authority, now=trio.current_time())
             reason = _describe(error) + self._proxy_note(request.url)
-            raise Retryable(
-                Unreachable(request.url.name, reason), max_attempts=PERSISTENT_FAILURE_ATTEMPTS
-            ) from error
+            attempts = 1 if isinstance(error, ProxyLoginRejected) else PERSISTENT_FAILURE_ATTEMPTS
+            raise Retryable(Unreachable(request.url.name, reason), max_attempts=attempts) from error
         except ConnectionLost as error:
             if request.head is not None and isinstance(error.__cause__, TimeoutError):
                 request.resume_deadline = trio.current_time() + self.limits.resume_timeout
@@ -538,11 +567,14 @@ class ProxyClient:
     async def _attempt(self, request: UpstreamRequest) -> None:
         while True:
             with self._connection_errors(request), self._until_stalled(request):
-                shortcut, request.transfer.shortcut = request.transfer.shortcut, None
-                if shortcut is not None:
-                    with suppress(UpstreamFailed):  # A signed URL expires, and the proxy then issues a new one.
-                        return await self.exchanges.run(request, shortcut)
-                return await self._credentials.authenticate(request, self.exchanges.run)
+                return await self.exchanges.logins.run(request, self._send)
+
+    async def _send(self, request: UpstreamRequest) -> None:
+        shortcut, request.transfer.shortcut = request.transfer.shortcut, None
+        if shortcut is not None:
+            with suppress(UpstreamFailed):  # A signed URL expires, and the proxy then issues a new one.
+                return await self.exchanges.run(request, shortcut)
+        return await self._credentials.authenticate(request, self.exchanges.run)
 
     @contextmanager
     def _until_stalled(self, request: UpstreamRequest) -> Iterator[None]:

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import time
 from functools import cached_property, partial
-from itertools import count
+from itertools import count, pairwise
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import trio
@@ -63,6 +63,7 @@ class ClientEnvironment:
         self.direct_paths: set[str] = set()  # the modules for which the node has stood in for `direct`
         self.hosts_needing_login: set[str] = set()  # the proxies that have rejected the node's credentials
         self.hosts_refusing_login: set[str] = set()  # those whose last response has rejected this client's as well
+        self.hosts_tried: set[str] = set()  # those to which the node has sent a request that this client waited for
         self.silent_hosts: frozenset[str] = frozenset()  # the Git hosts that have just not answered `p2pmods run`
         self._private_paths = private_paths
         self.is_go = program is not None
@@ -89,6 +90,13 @@ class ClientEnvironment:
     def runs_vcs_itself(self) -> bool:
         """Whether this is a `go` command that goes on to `direct` if the node does not find a module."""
         return self.is_go and any(step.kind == "direct" for step in self._settings.downloads().proxies)
+
+    def falls_back_to(self, base: str) -> bool:
+        """Return whether this is a `go` command that asks the proxy at the URL `base` after any error of the node."""
+        if not self.is_go:
+            return False
+        steps = self._settings.downloads().proxies
+        return any(earlier.fall_through_any and step.url == base for earlier, step in pairwise(steps))
 
     @cached_property
     def _settings(self) -> GoSettings:

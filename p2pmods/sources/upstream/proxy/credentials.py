@@ -3,34 +3,43 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 
 from p2pmods.base.concurrency.waiting_clients import (
     abandon_unless_needed,
     has_waiting_client,
+    has_waiting_command,
     record_personal_failure,
 )
-from p2pmods.sources.upstream.errors import Abandoned, UpstreamFailed, UpstreamRefused
+from p2pmods.sources.upstream.errors import Abandoned, LoginPaused, UpstreamFailed, UpstreamRefused
+from p2pmods.sources.upstream.limits import ResourceKind
 from p2pmods.sources.upstream.proxy.client_env import current_client_env
 from p2pmods.sources.upstream.proxy.goauth import GoAuth, Headers, find_credentials, url_prefix_for
+from p2pmods.sources.upstream.proxy.proxy_logins import login_of
+from p2pmods.sources.upstream.proxy.transfer import RangeProbe
+from p2pmods.sources.upstream.proxy.web_proxy_logins import web_login_of
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
+    from p2pmods.sources.upstream.net.login_guard import LoginGuard
     from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment
     from p2pmods.sources.upstream.proxy.host_liveness import HostChecker
     from p2pmods.sources.upstream.proxy.request import UpstreamRequest
     from p2pmods.sources.upstream.proxy.url import RequestUrl
 
+_DOWNLOADS: Final = (ResourceKind.MOD, ResourceKind.ZIP)  # After a failed query, the node may give an old answer.
+
 
 class RequestCredentials:
     """Chooses between the node's credentials, which are in `goauth`, and those of a command."""
 
-    def __init__(self, goauth: GoAuth, host_checker: HostChecker) -> None:
+    def __init__(self, goauth: GoAuth, host_checker: HostChecker, logins: LoginGuard | None) -> None:
         self._goauth = goauth
         self._host_checker = host_checker
+        self._logins = logins
 
     def goauth_for(self, url: RequestUrl, client_env: ClientEnvironment | None) -> GoAuth:
         """Return the credentials of `client_env`, of the command if the node's were rejected, or else the node's."""
@@ -39,7 +48,17 @@ class RequestCredentials:
         command = current_client_env()
         if command is not None and url.authority in command.hosts_needing_login:
             return command.goauth
+        if command is not None and self._is_stale(url):
+            return command.goauth
         return self._goauth
+
+    def _is_stale(self, url: RequestUrl) -> bool:
+        """Return whether the node's login for `url` is paused, and cannot be renewed by a command's request."""
+        known = self._goauth.cached()
+        if self._logins is None or known is None or self._goauth.has_commands:
+            return False
+        credentials = find_credentials(known, url_prefix_for(url.full_url), any_port=self._goauth.matches_any_port)
+        return self._logins.is_paused(login_of(replace(url, credentials=credentials)))
 
     async def find(self, url: RequestUrl, goauth: GoAuth) -> Mapping[str, Headers]:
         """Return the credentials for the user's own requests to `url`, keyed by URL prefix.
@@ -65,7 +84,8 @@ class RequestCredentials:
                 try:
                     await send(request)
                 finally:
-                    if is_repeated:
+                    may_erase = has_waiting_command()  # Git erases a login that it is told was rejected.
+                    if is_repeated and (may_erase or request.status == 200):
                         await request.goauth.confirm(request.url.full_url, request.status)
             except UpstreamFailed:
                 is_repeated = await self._renew_credentials(request) or await self._use_command_credentials(request)
@@ -75,6 +95,26 @@ class RequestCredentials:
             else:
                 _record_login(request)
                 return
+
+    def leave_to_go(self, request: UpstreamRequest, web_proxy: str | None) -> None:
+        """Raise LoginPaused for a download whose login is probably stale, if `go` then requests the file itself.
+
+        Otherwise each file would cost a rejected login twice. A command's first request is always sent, to find out
+        whether the login works again. GOAUTH commands are exempt, because they usually renew the login.
+        """
+        command = current_client_env()
+        if self._logins is None or command is None or not has_waiting_command():
+            return
+        is_first = request.url.authority not in command.hosts_tried
+        command.hosts_tried.add(request.url.authority)
+        is_download = request.kind in _DOWNLOADS and not isinstance(request.transfer, RangeProbe)
+        if is_first or not is_download:
+            return
+        own_login = None if request.goauth.has_commands else login_of(request.url)
+        is_stale = any(map(self._logins.is_probably_stale, (own_login, web_login_of(web_proxy))))
+        if is_stale and command.falls_back_to(request.base):
+            record_personal_failure()
+            raise LoginPaused(request.url.name, "left to `go`, because the login was rejected")
 
     async def _use_command_credentials(self, request: UpstreamRequest) -> bool:
         """After a 401, switch to the GOAUTH and netrc of the command. Return whether they have other credentials.

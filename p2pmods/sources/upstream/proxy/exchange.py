@@ -12,11 +12,12 @@ import trio
 
 from p2pmods.base.concurrency.request_context import is_fail_fast
 from p2pmods.base.concurrency.waiting_clients import has_waiting_client, timeout_unless_client_waits
-from p2pmods.sources.upstream.errors import InvalidWebProxy, Unreachable, UpstreamUnavailable, Withheld
+from p2pmods.sources.upstream.errors import InvalidWebProxy, LoginPaused, Unreachable, UpstreamUnavailable, Withheld
 from p2pmods.sources.upstream.limits import MinRateCheck, ResourceKind, UpstreamLimits
 from p2pmods.sources.upstream.net.connect_watchdog import ConnectTimeout
 from p2pmods.sources.upstream.net.streams import ConnectFailed, ConnectionLost
 from p2pmods.sources.upstream.proxy.host_liveness import HostChecker, unresponsive_error
+from p2pmods.sources.upstream.proxy.proxy_logins import ProxyLogins
 from p2pmods.sources.upstream.proxy.request import GaveWay, UpstreamRequest
 from p2pmods.sources.upstream.proxy.response_classification import (
     MAX_ERROR_BODY,
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
 
     from p2pmods.sources.upstream.clearance import Clearance
     from p2pmods.sources.upstream.net.connect_watchdog import ConnectWatchdog
+    from p2pmods.sources.upstream.net.login_guard import LoginGuard
     from p2pmods.sources.upstream.net.web_routes import WebRoute
     from p2pmods.sources.upstream.proxy.anonymous_request_rules import AnonymityRules
     from p2pmods.sources.upstream.proxy.http1 import UpstreamConnection
@@ -67,7 +69,9 @@ class Exchanges:
         clearance: Clearance,
         limits: UpstreamLimits,
         clock: Callable[[], float],
+        logins: LoginGuard | None,
     ) -> None:
+        self.logins = ProxyLogins(logins, self.run)
         self._pool = pool
         self._host_checker = host_checker
         self._anonymity = anonymity
@@ -107,6 +111,7 @@ class Exchanges:
                 request.is_signed = "?" in url.target
                 request.redirect_target = None if url is request.url else url.target
                 if head.status not in REDIRECTS:
+                    self.logins.record(request, sent_at=sent_at)
                     if head.status == 429:
                         self._pause(request, retry_after(head), connections)
                     else:
@@ -204,10 +209,7 @@ class Exchanges:
         # A forwarding web proxy accepts the connection even if the host is down.
         needs_test = is_fail_fast() and url is request.url and connection.route.forwarding_proxy_for(url) is not None
         with self._deadline(request, self._limits.response_timeout):
-            connection, head = await (self._host_checker.run_checked(url, send) if needs_test else send())
-        if head.status == 407:
-            self._pool.routes.record_rejected_login(connection.route)
-        return connection, head
+            return await (self._host_checker.run_checked(url, send) if needs_test else send())
 
     def _other_routes(self, url: RequestUrl, tried: WebRoute, status: int) -> list[WebRoute]:
         """Return the fallback routes that may get a better response than `status`."""
@@ -225,7 +227,7 @@ class Exchanges:
     ) -> tuple[RoutedConnection, ResponseHead] | None:
         """Repeat the request on one of `routes`. Return None if that does no better."""
         watchdog = self._host_checker.watchdog(url, is_peer_controlled=True)  # A timeout here is no outage.
-        with suppress(ConnectFailed, ConnectionLost, Unreachable, InvalidWebProxy, trio.TooSlowError):
+        with suppress(ConnectFailed, ConnectionLost, Unreachable, InvalidWebProxy, LoginPaused, trio.TooSlowError):
             with trio.fail_after(OTHER_ROUTE_TIMEOUT):
                 connection = await self._pool.connect(url, watchdog, routes)
             connection, head = await self._send_on(connection, request, url, watchdog)

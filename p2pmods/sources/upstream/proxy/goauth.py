@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import math
 import re
 import sys
 from dataclasses import dataclass
@@ -24,6 +25,7 @@ import trio
 
 from p2pmods.base.concurrency.request_context import current_context
 from p2pmods.base.concurrency.subprocesses import LimitExceeded, run_bounded
+from p2pmods.base.concurrency.waiting_clients import has_waiting_command
 from p2pmods.base.errors import describe_error, printable
 from p2pmods.base.system.file_watch import Reloading
 from p2pmods.base.system.programs import look_path
@@ -272,6 +274,7 @@ class GoAuth:
         self._command_output: dict[AuthMethod, dict[str, Headers]] = {}
         self._has_run = False  # whether the commands have been run without a URL
         self._last_run_at = 0.0
+        self._has_spare_run = True  # see `_claim_run`
         # Credentials from Git that have yet to be approved or rejected, keyed by URL prefix.
         self._unconfirmed: dict[str, tuple[str, bytes]] = {}
         self._credentials: dict[str, Headers] = {}
@@ -283,6 +286,11 @@ class GoAuth:
     def matches_any_port(self) -> bool:
         """The `any_port` rule of the calling task's command, or else of the `go` command in this environment."""
         return (command_release() or self._release).logs_in_on_any_port
+
+    @property
+    def has_commands(self) -> bool:
+        """Whether GOAUTH names a program, which may print other credentials when it is run again."""
+        return any(method.kind != "netrc" for method in self._methods)
 
     @cached_property
     def _release(self) -> GoRelease:
@@ -314,20 +322,35 @@ class GoAuth:
     async def renew(self, url: str, response: ResponseHead, sent: Headers) -> Headers | None:
         """Return new credentials after a 4xx `response` to a request for `url` with the headers `sent`, or None."""
         self._reload_settings()
-        if self._setting_error or all(method.kind == "netrc" for method in self._methods):
-            return None
-        if not current_context().purpose.may_prompt:
+        if self._setting_error or not self.has_commands or not current_context().purpose.may_prompt:
             return None
         # When a login expires, many requests get a 401 at once. The lock makes the command prompt the user only once.
         async with self._lock if response.status == 401 else self._limiter:
             found = find_credentials(self._credentials, url_prefix_for(url), any_port=self.matches_any_port)
             if found != sent:
                 return found
+            if not self._claim_run(response.status):
+                return None
             if self._has_run and trio.current_time() - self._last_run_at > REFRESH_INTERVAL:
                 await self._run_commands()
             await self._run_commands(url, format_response(response))
             found = find_credentials(self._credentials, url_prefix_for(url), any_port=self.matches_any_port)
         return None if found == sent else found
+
+    def _claim_run(self, status: int) -> bool:
+        """Return whether the calling task may run the commands after `status`. They may prompt the user.
+
+        Work that no command is waiting for gets one run for each run of a command's request. Only a command's
+        prefetch may run them for more, because some hosts answer 404 until they get a login for that path.
+        """
+        if has_waiting_command():
+            self._has_spare_run = True
+            return True
+        is_prefetch = current_context().started_at < math.inf
+        if is_prefetch and status != 401:
+            return True
+        has_spare_run, self._has_spare_run = self._has_spare_run, False
+        return has_spare_run
 
     async def confirm(self, url: str, status: int) -> None:
         """Tell Git's credential helpers whether the upstream accepted their credentials for `url`."""

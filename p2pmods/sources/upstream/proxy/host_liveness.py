@@ -14,7 +14,7 @@ from p2pmods.base.concurrency.race import Attempt, race
 from p2pmods.base.concurrency.request_context import fail_fast, is_fail_fast
 from p2pmods.base.errors import printable
 from p2pmods.base.util.bounded_dict import BoundedDict
-from p2pmods.sources.upstream.errors import Unresponsive, UpstreamFailed
+from p2pmods.sources.upstream.errors import LoginPaused, Unresponsive, UpstreamFailed
 from p2pmods.sources.upstream.net.circuit_breaker import ROUTE_PREFIX, HostReachability
 from p2pmods.sources.upstream.net.connect_watchdog import ConnectTimeout, ConnectWatchdog
 from p2pmods.sources.upstream.net.internal_addresses import is_internal_address, is_internal_name
@@ -27,7 +27,6 @@ from p2pmods.sources.upstream.net.web_routes import (
     WebRoute,
     command_release,
 )
-from p2pmods.sources.upstream.proxy.pool import proxy_authorization
 from p2pmods.sources.upstream.proxy.url import parse_request_url
 
 if TYPE_CHECKING:
@@ -264,17 +263,20 @@ class HostChecker:
             return
         try:
             await self._try_connect(self._external_hosts[authority])
+        except LoginPaused:  # The web proxy was not asked.
+            return
         except Unresponsive:
             self._reachability.failed(authority, started=started, now=trio.current_time())
         else:
             self._reachability.succeeded(authority, now=trio.current_time())
 
     async def _fail_if_unresponsive(self, url: RequestUrl) -> NoReturn:
-        await self._try_connect(url)
+        with suppress(LoginPaused):
+            await self._try_connect(url)
         await trio.sleep_forever()
 
     async def _try_connect(self, url: RequestUrl) -> None:
-        """Connect to the host, and raise Unresponsive if it does not respond.
+        """Connect to the host, and raise Unresponsive if it does not respond, or LoginPaused.
 
         Other failures are ignored. For example, the external program may trust a certificate that the node does not.
         """
@@ -286,17 +288,17 @@ class HostChecker:
                 self._pool.release(url, connection)
         except ConnectTimeout as error:
             raise unresponsive_error(url, error) from error
+        except LoginPaused:
+            raise
         except (ConnectFailed, ConnectionLost, UpstreamFailed):
             pass
 
     async def _test_beyond_proxy(self, url: RequestUrl, connection: RoutedConnection) -> None:
         """If `connection` ends at a web proxy, wait for any response from the host. The request names no module."""
-        if (via := connection.route.forwarding_proxy_for(url)) is None:
+        if connection.route.forwarding_proxy_for(url) is None:
             return
-        host = url.host_header.encode("ascii")
-        request = b"HEAD http://%b/ HTTP/1.1\r\nHost: %b\r\n%b\r\n" % (host, host, proxy_authorization(via))
         watchdog = self.watchdog(url)
-        await watchdog.watch(partial(connection.send_request, request))
+        await watchdog.watch(partial(self._pool.send_test, connection, url))
         watchdog.step_done()
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import socket
 import ssl
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -14,17 +14,21 @@ import trio
 
 from p2pmods.base.concurrency.race import DEFAULT_HEAD_START, Attempt, race
 from p2pmods.base.concurrency.request_context import is_fail_fast
+from p2pmods.base.concurrency.waiting_clients import has_waiting_command
 from p2pmods.base.errors import printable
 from p2pmods.base.util.bounded_dict import BoundedDict
-from p2pmods.sources.upstream.errors import InvalidWebProxy, Unreachable, Withheld
+from p2pmods.sources.upstream.errors import InvalidWebProxy, LoginPaused, Unreachable, Withheld
+from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.net.connect_watchdog import ConnectTimeout, ConnectWatchdog
 from p2pmods.sources.upstream.net.dial import NameResolver, dial
 from p2pmods.sources.upstream.net.internal_addresses import is_internal_address, is_internal_name
+from p2pmods.sources.upstream.net.login_guard import CONTROL_TIMEOUT, LoginGuard
 from p2pmods.sources.upstream.net.proxy_url import is_socks, proxy_address
 from p2pmods.sources.upstream.net.socks import connect_through
 from p2pmods.sources.upstream.net.streams import (
     ConnectFailed,
     ConnectionLost,
+    ProxyLoginRejected,
     Stream,
     TcpStream,
     TlsStream,
@@ -34,6 +38,7 @@ from p2pmods.sources.upstream.net.tls import client_context
 from p2pmods.sources.upstream.net.web_routes import ConnectionKey, Destination, WebRoute, WebRoutes
 from p2pmods.sources.upstream.proxy.http1 import UpstreamConnection
 from p2pmods.sources.upstream.proxy.response_classification import THROTTLING_STATUSES, ResponseHead
+from p2pmods.sources.upstream.proxy.web_proxy_logins import WebProxyLogins
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -57,14 +62,14 @@ class RoutedConnection(UpstreamConnection):
 _Response = tuple[RoutedConnection, ResponseHead]
 
 
-class _ProxyLoginRejected(ConnectFailed):
-    """The web proxy has responded with 407."""
-
-
 class ConnectionPool:
-    """Opens and pools connections on the web routes of the calling task. `environ` has the node's own route."""
+    """Opens and pools connections on the web routes of the calling task. `environ` has the node's own route.
 
-    def __init__(self, environ: Mapping[str, str], idle_timeout: float) -> None:
+    With `logins`, any method that may send the password of a web proxy can raise LoginPaused.
+    """
+
+    def __init__(self, environ: Mapping[str, str], idle_timeout: float, logins: LoginGuard | None = None) -> None:
+        self._logins = WebProxyLogins(logins, self._contact)
         self.routes = WebRoutes(environ)
         self._idle_timeout = idle_timeout
         self._environ = environ
@@ -121,12 +126,15 @@ class ConnectionPool:
         """
 
         async def send_on(chosen: RoutedConnection) -> ResponseHead:
-            try:
-                check_clearance()
-            except Withheld:
-                self.release(url, chosen)
-                raise
-            return await chosen.send_request(encode(chosen.route.forwarding_proxy_for(url)))
+            def encode_if_cleared(via: str | None) -> bytes:
+                try:
+                    check_clearance()
+                except Withheld:
+                    self.release(url, chosen)
+                    raise
+                return encode(via)
+
+            return await self._send(chosen, url, encode_if_cleared)
 
         if connection.is_new:
             return connection, await send_on(connection)
@@ -146,10 +154,44 @@ class ConnectionPool:
 
         # After a ConnectTimeout, neither connection has shown any sign of life.
         hedge = Attempt(on_new, final_errors=ConnectTimeout if is_fail_fast() else ())
-        attempts = Attempt(on_idle, host.hedge_delay, final_errors=Withheld), hedge
+        attempts = Attempt(on_idle, host.hedge_delay, final_errors=(Withheld, LoginPaused)), hedge
         first = await race(attempts, recoverable=Exception, close=lambda response: response[0].close())
         host.update_hedge_delay(trio.current_time() - started, reused_won=first[0] is connection)
         return first
+
+    async def send_test(self, connection: RoutedConnection, url: RequestUrl) -> None:
+        """Wait for any response from the host behind a forwarding web proxy. The request names no module."""
+        await self._send(connection, url, partial(_test_request, url))
+
+    async def _send(
+        self, connection: RoutedConnection, url: RequestUrl, encode: Callable[[str | None], bytes]
+    ) -> ResponseHead:
+        via = connection.route.forwarding_proxy_for(url)
+        if via is None:
+            return await connection.send_request(encode(None))
+        try:
+            async with self._logins.turn(via):
+                sent_at = trio.current_time()
+                head = await connection.send_request(encode(via))
+                if head.status == 407:
+                    self.routes.record_rejected_login(connection.route)
+                    await self._logins.record_rejected(via, connection.route, sent_at=sent_at)
+                elif head.status != 403 and head.status < 500:
+                    self._logins.record_allowed(via, url, sent_at=sent_at)
+                return head
+        except (LoginPaused, trio.Cancelled):
+            connection.close()
+            raise
+
+    def paused_proxy(self, url: Destination) -> str | None:
+        """Return the web proxy whose rejected password keeps background work from `url`, if any."""
+        via = self._without_paused(url, self.routes.for_background(url))[0].proxy_for(url)
+        return via if self._logins.is_paused(via) else None
+
+    def _without_paused(self, url: Destination, routes: Sequence[WebRoute]) -> Sequence[WebRoute]:
+        """Drop the routes with a rejected password, if another has a web proxy, and so may have the new one."""
+        others = [route for route in routes if not self._logins.is_paused(route.proxy_for(url))]
+        return others if any(route.proxy_for(url) for route in others) else routes
 
     def _take_idle(self, url: RequestUrl) -> RoutedConnection | None:
         route = self.routes.candidates(url)[0]
@@ -181,20 +223,29 @@ class ConnectionPool:
         self, url: RequestUrl, watchdog: ConnectWatchdog, routes: Sequence[WebRoute]
     ) -> tuple[Stream, WebRoute]:
         """Race the routes that lead through different web proxies, because a firewall may drop packets silently."""
+        routes = routes or self.routes.candidates(url)
         by_proxy: dict[str | None, list[WebRoute]] = {}
-        for route in routes or self.routes.candidates(url):
+        for route in routes if has_waiting_command() else self._without_paused(url, routes):
             by_proxy.setdefault(route.proxy_for(url), []).append(route)
-        calls = [partial(self._open_trusted, url, watchdog, group) for group in by_proxy.values()]
+        first, *fallbacks = by_proxy.values()
+
+        async def open_fallback(group: list[WebRoute]) -> tuple[Stream, WebRoute]:
+            async with self._logins.turn(_tunneling_proxy(group[0], url)):
+                return await self._open_trusted(url, watchdog, group)
+
+        calls = [partial(self._open_trusted, url, watchdog, first)]
+        calls += [partial(open_fallback, group) for group in fallbacks]
 
         def close(opened: tuple[Stream, WebRoute]) -> None:
             opened[0].close()
 
         async def open_first() -> tuple[Stream, WebRoute]:
-            errors = OSError, ConnectFailed, ConnectionLost, Unreachable, InvalidWebProxy
+            errors = OSError, ConnectFailed, ConnectionLost, Unreachable, InvalidWebProxy, LoginPaused
             return await race([Attempt(call, DEFAULT_HEAD_START) for call in calls], recoverable=errors, close=close)
 
         try:
-            return await watchdog.watch(open_first if len(calls) > 1 else calls[0], close=close)
+            async with self._logins.turn(_tunneling_proxy(first[0], url)):  # This wait is no silence of the host.
+                return await watchdog.watch(open_first if fallbacks else calls[0], close=close)
         except (OSError, ConnectionLost) as error:
             raise ConnectFailed(root_cause_message(error)) from error
 
@@ -242,9 +293,6 @@ class ConnectionPool:
         route = routes[0]
         try:
             return await self._open(url, watchdog, route), route
-        except _ProxyLoginRejected:
-            self.routes.record_rejected_login(route)
-            raise
         except (ssl.SSLCertVerificationError, Unreachable):
             if not (others := [other for other in routes if other.roots != route.roots]):
                 raise
@@ -255,9 +303,37 @@ class ConnectionPool:
         if via is None:
             stream = await self._dial(url.host, url.port, watchdog)
         else:
-            stream = await self._dial_proxy(via, url, watchdog, route)
+            stream = await self._log_in(via, url, watchdog, route)
         watchdog.step_done(by_host=route.forwarding_proxy_for(url) is None)
         return await self._start_tls(stream, url, url.host, route) if url.scheme == "https" else stream
+
+    async def _log_in(self, via: str, url: RequestUrl, watchdog: ConnectWatchdog, route: WebRoute) -> Stream:
+        """Like `_dial_proxy`, but record what the proxy has made of its password."""
+        sent_at = trio.current_time()
+        try:
+            stream = await self._dial_proxy(via, url, watchdog, route)
+        except ProxyLoginRejected:
+            self.routes.record_rejected_login(route)
+            with watchdog.suspended():
+                await self._logins.record_rejected(via, route, sent_at=sent_at)
+            raise
+        if _tunneling_proxy(route, url) is not None:
+            self._logins.record_allowed(via, url, sent_at=sent_at)
+        return stream
+
+    async def _contact(self, via: str, url: RequestUrl, route: WebRoute) -> None:
+        """Send the control request of `WebProxyLogins`. A timeout says nothing about the host."""
+        watchdog = ConnectWatchdog(
+            HostReachability(), url.authority, unresponsive_timeout=CONTROL_TIMEOUT, connect_timeout=CONTROL_TIMEOUT
+        )
+        stream = await watchdog.watch(partial(self._dial_proxy, via, url, watchdog, route), close=_close_stream)
+        if url.scheme == "https" or is_socks(via):
+            stream.close()
+            return
+        with closing(UpstreamConnection(stream)) as connection:
+            head = await connection.send_request(_test_request(url, via))
+        if head.status == 407:
+            raise ProxyLoginRejected
 
     async def _dial(self, host: str, port: int, watchdog: ConnectWatchdog) -> Stream:
         addresses = await self._resolver.resolve(host)
@@ -310,6 +386,21 @@ class ConnectionPool:
         return self._contexts[key]
 
 
+def _tunneling_proxy(route: WebRoute, url: Destination) -> str | None:
+    """Return the web proxy that gets its password when a connection is opened, and not with each request."""
+    return None if route.forwarding_proxy_for(url) else route.proxy_for(url)
+
+
+def _test_request(url: RequestUrl, via: str | None) -> bytes:
+    host = url.host_header.encode("ascii")
+    login = b"" if via is None else proxy_authorization(via)
+    return b"HEAD http://%b/ HTTP/1.1\r\nHost: %b\r\n%b\r\n" % (host, host, login)
+
+
+def _close_stream(stream: Stream) -> None:
+    stream.close()
+
+
 def _modified_at(path: str) -> int | None:
     with suppress(OSError):
         return Path(path).stat().st_mtime_ns
@@ -330,6 +421,6 @@ async def _tunnel(stream: Stream, url: RequestUrl, authorization: bytes) -> None
     head = await connection.send_request(request)
     if not 200 <= head.status < 300:
         connection.close()
-        kind = _ProxyLoginRejected if head.status == 407 else ConnectFailed
+        kind = ProxyLoginRejected if head.status == 407 else ConnectFailed
         raise kind(f"the HTTP proxy rejected CONNECT with status {head.status}")
     connection.close_parser()

@@ -244,6 +244,13 @@ EXPIRED = [{"host": "proxy.example:443", "reason": "certificate verify failed: c
         ({"health__failing": INSPECTED}, "upstream", "SSL_CERT_FILE"),
         ({"health__failing": EXPIRED}, "upstream", "clock"),
         ({"health__captive": True}, "upstream", "browser"),
+        ({"health__rejected_logins": [{"host": "a", "source": "goauth"}]}, "login", "netrc"),
+        ({"health__rejected_logins": [{"host": "a", "source": "goproxy"}]}, "login", "GOPROXY"),
+        (
+            {"upstream__state": "offline", "health__rejected_logins": [{"host": "a", "source": "web_proxy"}]},
+            "login",
+            "HTTPS_PROXY",
+        ),
         (
             {"upstream__state": "offline", "health__failing": [{"host": "a", "reason": "b"}]},
             "upstream",
