@@ -31,6 +31,7 @@ from p2pmods.go.gomod.patterns import Patterns, can_match
 
 if TYPE_CHECKING:
     from p2pmods.cli.installer.machine import Machine
+    from p2pmods.config import Config
 
 
 class Goal(Enum):
@@ -198,12 +199,19 @@ def _with_fallback(machine: Machine, record: SetupRecord, old: SetupRecord | Non
     return replace(record, written=written, token=None, strict_for_teams=False)
 
 
+def goproxy_without_node(state: GoState, config: Config) -> str | None:
+    """Return the GOPROXY for Go's env file once the node is gone, or None to remove it."""
+    record = state.record
+    if record and _is_ours(state):
+        return record.before
+    addresses = SelfAddresses(config.listen, record.node if record else None)
+    return _without_node(state.file.get("GOPROXY"), addresses, record)
+
+
 def _without_setup(machine: Machine, goal: Goal) -> Wanted:
     state = machine.go
     record = state.record
-    goproxy = state.file.get("GOPROXY")
-    addresses = SelfAddresses(machine.config.listen, record.node if record else None)
-    goproxy = record.before if record and _is_ours(state) else _without_node(goproxy, addresses, record)
+    goproxy = goproxy_without_node(state, machine.config)
     if goal is not Goal.OFF:
         return Wanted(goproxy, None, kept=Patterns(record.team_patterns if record and goal is Goal.UNDONE else ""))
     private = NO_PATTERNS

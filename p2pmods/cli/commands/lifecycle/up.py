@@ -66,6 +66,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.reports.mesh import MeshReport
     from p2pmods.base.reports.status import CacheReport, StatusReport
+    from p2pmods.cli.commands.lifecycle.removal_watch import RemovalWatch
     from p2pmods.config import Config
     from p2pmods.node.handle import Node
 
@@ -91,7 +92,8 @@ def up(
 ) -> int:
     """Run a node until SIGTERM or Ctrl-C, and return 0. After an upgrade, the service's node returns EXIT_RESTART.
 
-    With `with_parent`, the node also stops once the command that started it has exited and no other is using it. If
+    The node also stops once the program and its data directory are deleted.
+    With `with_parent`, it instead stops once the command that started it has exited and no other is using it. If
     it `may_be_parallel` and the data directory is in use, it runs in a snapshot of that directory.
     `inherited` are the sockets from socket activation. Once the node serves, `on_ready` gets its `listen` address.
     The event loop calls `beat` every few seconds.
@@ -113,11 +115,12 @@ def up(
     sys.setswitchinterval(SWITCH_INTERVAL)
     gc.set_threshold(GC_THRESHOLD)
     installation = InstallationWatch(installed_files() if is_service else [], config.data)
+    removal = None if with_parent else _watch_removal(config, is_service=is_service)
     deadline = time.monotonic() + (LOCK_TIMEOUT if is_service or inherited else 0)
 
     def serve(settings: Config, original: Path | None = None) -> None:
         main = partial(_main, original=original, beat=beat, with_parent=with_parent, is_service=is_service)
-        trio.run(main, settings, inherited, bridge_sockets, on_ready, installation)
+        trio.run(main, settings, inherited, bridge_sockets, on_ready, installation, removal)
 
     run = partial(serve, config)
     while True:
@@ -134,7 +137,16 @@ def up(
             else:
                 raise _user_error(config, group, with_parent=with_parent) from group
         else:
+            if removal is not None:
+                removal.clean_up()
             return EXIT_RESTART if installation.is_replaced and not was_signaled() else 0
+
+
+def _watch_removal(config: Config, *, is_service: bool) -> RemovalWatch:
+    with fast_imports():  # Imported late, so that the node of a single command starts quickly.
+        from p2pmods.cli.commands.lifecycle.removal_watch import RemovalWatch, program_files
+
+    return RemovalWatch(program_files(), config, is_service=is_service)
 
 
 def _settings_for_sockets(flags: Mapping[str, object], inherited: Sequence[socket.socket]) -> Config:
@@ -183,6 +195,7 @@ async def _main(
     bridge_sockets: Sequence[socket.socket],
     on_ready: Callable[[Address], object],
     installation: InstallationWatch,
+    removal: RemovalWatch | None,
     *,
     original: Path | None,
     beat: Callable[[], object],
@@ -202,6 +215,8 @@ async def _main(
         node = cast("Node", await nursery.start(partial(run, is_temporary=with_parent, original=original)))
         on_ready(config.listen)
         nursery.start_soon(supervised, "garbage collection", _collect_garbage, node)
+        if removal is not None:
+            nursery.start_soon(supervised, "removal", _stop_after_removal, removal, nursery.cancel_scope)
         if with_parent:
             nursery.start_soon(supervised, "parent process watcher", _stop_with_parent, config, nursery.cancel_scope)
         elif is_service:
@@ -233,6 +248,12 @@ async def _keep_beating(beat: Callable[[], object]) -> None:
 async def _stop_after_upgrade(node: Node, installation: InstallationWatch, scope: trio.CancelScope) -> None:
     await installation.wait(lambda: node.can_restart)
     log.info("restarting the node, because its installation has changed")
+    scope.cancel()
+
+
+async def _stop_after_removal(removal: RemovalWatch, scope: trio.CancelScope) -> None:
+    await removal.wait()
+    log.warning("stopping the node, because p2pmods and its data directory were deleted")
     scope.cancel()
 
 

@@ -312,7 +312,7 @@ def apply(change: Change, rollback: Rollback, environ: Mapping[str, str], *, has
         both = _both_added(change)
         if both != state.added:
             write_private_json(data / ADDED_FILE, both)
-        _make_edits(change, environ)
+        make_edits(change, environ)
         if both != change.added:
             write_private_json(data / ADDED_FILE, change.added)
         if change.record is None and state.record is not None:
@@ -321,7 +321,8 @@ def apply(change: Change, rollback: Rollback, environ: Mapping[str, str], *, has
         raise UserError(f"cannot change {error.filename or data}: {describe_error(error)}") from error
 
 
-def _make_edits(change: Change, environ: Mapping[str, str]) -> None:
+def make_edits(change: Change, environ: Mapping[str, str]) -> None:
+    """Like `apply`, but without the records and without a rollback."""
     go = _working_go(change.state.go, environ)
     for edit in change.edits:
         run_go(go, edit.arguments, environ)

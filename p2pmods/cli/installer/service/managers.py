@@ -82,6 +82,9 @@ class ServiceManager(Protocol):
     def remove(self) -> None:
         """Remove the service, or whatever a failed `install` left. The node must have stopped. Raises UserError."""
 
+    def retire(self) -> None:
+        """Like `remove`, for the service's own node, which is about to exit and must not be ended or waited for."""
+
 
 def service_manager(platform: str = sys.platform) -> ServiceManager:
     """Return the service manager for `platform`."""
@@ -216,13 +219,23 @@ class Systemd(ServiceManager):
         if is_running:
             _run("systemctl", "--user", "disable", "--quiet", "--now", *(unit.name for unit in units))
             _run("systemctl", "--user", "reset-failed", *(unit.name for unit in units))
+        self._delete_all(units)
+        if is_running:
+            run_checked("systemctl", "--user", "daemon-reload")
+
+    def retire(self) -> None:
+        units = [unit for unit in (self._socket_unit, self._unit) if _is_our_unit(unit)]
+        self._delete_all(units)
+        if self._socket_unit in units:  # Otherwise `go` would wait in it. The service does not stop with it.
+            _run("systemctl", "--user", "stop", SOCKET_UNIT)
+        _run("systemctl", "--user", "daemon-reload")
+
+    def _delete_all(self, units: Sequence[Path]) -> None:
         for unit in units:
             self._delete(unit)
         for directory in (*self._unit.parent.glob("*.wants"), self._unit.parent, self._unit.parents[1]):
             with suppress(OSError):  # Keep the directory if it is not empty.
                 directory.rmdir()
-        if is_running:
-            run_checked("systemctl", "--user", "daemon-reload")
 
     def _delete(self, unit: Path) -> None:
         unit.unlink()
@@ -350,6 +363,9 @@ class Launchd(ServiceManager):
         self.stop()
         self._plist.unlink(missing_ok=True)
 
+    def retire(self) -> None:
+        self._plist.unlink(missing_ok=True)  # The agent stays loaded until logout, but a clean exit is final.
+
 
 def launchd_agent(command: Sequence[str], socket: Address | None = None) -> bytes:
     """Return the agent's property list. Raises UserError for a path that a property list cannot represent."""
@@ -408,7 +424,10 @@ class TaskScheduler(ServiceManager):
     def remove(self) -> None:
         if self.installed() is not None:
             self.stop()
-            run_checked("schtasks", "/Delete", "/F", "/TN", NAME)
+            self.retire()
+
+    def retire(self) -> None:
+        run_checked("schtasks", "/Delete", "/F", "/TN", NAME)
 
 
 class Background(ServiceManager):
@@ -456,6 +475,9 @@ class Background(ServiceManager):
 
     def remove(self) -> None:
         self.stop()
+
+    def retire(self) -> None:
+        """The restarter exits with its node."""
 
     def stop(self) -> None:
         end_restarter()

@@ -54,16 +54,16 @@ class StartRecord:
         doublings = min(self.crashes - MAX_IMMEDIATE_RESTARTS - 1, 16)
         delay = 0.0 if doublings < 0 else min(FIRST_DELAY * 2.0**doublings, MAX_DELAY)
         self.pid, self.started = os.getpid(), int(now + delay)
-        self._save()
+        self._save(os.O_CREAT)
         return delay
 
     def clear(self) -> None:
-        """Record a clean stop."""
+        """Record a clean stop. A node that has removed its service has also deleted the file, which stays so."""
         self.started = self.crashes = 0
         self._save()
 
-    def _save(self) -> None:
-        with suppress(OSError), open(_open(self.path, os.O_WRONLY | os.O_CREAT), "wb") as file:
+    def _save(self, flags: int = 0) -> None:
+        with suppress(OSError), open(_open(self.path, os.O_WRONLY | flags), "wb") as file:
             file.write(f"{self.pid} {self.started} {self.crashes}".ljust(_RECORD_SIZE).encode())
 
 
@@ -94,9 +94,17 @@ class Restarter:
                 stack.callback(signal.signal, number, signal.signal(number, self._end))
             self._record.clear()
             while self._wait(self._record.begin(time.time())) and self._run_node() != 0:
-                pass
+                if self._is_uninstalled():
+                    break
             self._record.clear()
         return 0
+
+    def _is_uninstalled(self) -> bool:
+        """Return whether the program is gone, and the data directory has been deleted with the log in it."""
+        files = [self._command[0]] if getattr(sys, "frozen", False) else [self._command[0], __file__]
+        with suppress(OSError):
+            return os.fstat(2).st_nlink == 0 and not all(map(os.path.exists, files))
+        return False
 
     def _lock(self, stack: ExitStack) -> bool:
         """Return False if another restarter has locked the record. Task Scheduler runs only one by itself."""
