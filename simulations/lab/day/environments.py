@@ -21,12 +21,21 @@ package main
 import (
 	"encoding/json"
 	"os"
-	"os/exec"
+	"path/filepath"
 )
 
+// findGo keeps the spelling of the directory in PATH, as pre-commit does. exec.LookPath would clean it.
+func findGo() string {
+	for _, directory := range filepath.SplitList(os.Getenv("PATH")) {
+		if _, err := os.Stat(directory + "/go"); err == nil {
+			return directory + "/go"
+		}
+	}
+	return ""
+}
+
 func main() {
-	found, _ := exec.LookPath("go")
-	report, _ := json.Marshal(map[string]any{"variables": os.Environ(), "go": found})
+	report, _ := json.Marshal(map[string]any{"variables": os.Environ(), "go": findGo()})
 	os.WriteFile("seen.json", report, 0o600)
 }
 """

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Final
 
 from simulations.lab.day.environments import HOME
@@ -24,7 +25,7 @@ SAME_VARIABLES: Final = "same variables under `run`"
 SYSTEM_GO: Final = "`go` is the system's under `run`"
 NOTHING_LEFT: Final = "`uninstall` leaves nothing"
 MAX_EXTRA_REJECTIONS: Final = 3  # At each gate, in a day.
-_DOCUMENTED_VARIABLES: Final = frozenset({"GOPROXY", "GONOPROXY", "GONOSUMDB"})  # `run` may set these.
+_DOCUMENTED_VARIABLES: Final = ("GOPROXY", "GONOPROXY", "GONOSUMDB")  # Patterns for those that `run` may set.
 
 
 def judge_logins(comparisons: Sequence[Comparison], member: LoginUse, twin: LoginUse) -> Iterator[Result]:
@@ -60,10 +61,11 @@ def changed_login(use: LoginUse) -> str:
 def changed_variables(member: Environment, twin: Environment) -> str:
     """Return a failure for each difference that `run` does not document. It may add directories to PATH."""
     failures = []
-    for name in sorted({*member.variables, *twin.variables} - _DOCUMENTED_VARIABLES):
+    for name in sorted({*member.variables, *twin.variables}):
         seen, expected = member.variables.get(name), twin.variables.get(name)
         is_extended_path = name == "PATH" and _has_entries(seen or "", expected or "")
-        if seen != expected and not is_extended_path:
+        is_documented = any(fnmatchcase(name, pattern) for pattern in _DOCUMENTED_VARIABLES)
+        if seen != expected and not is_extended_path and not is_documented:
             failures.append(f"{name} is {seen!r}, and {expected!r} on the twin")
     return "\n".join(failures)
 

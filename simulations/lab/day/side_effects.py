@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from simulations.lab.day.catalog import Catalog, Package
     from simulations.lab.day.login_use import LoginUse
     from simulations.lab.day.site import Site
+    from simulations.lab.day.twin import Comparison
     from simulations.lab.day.work import Workday
     from simulations.lab.workstation import Workstation
 
@@ -62,12 +63,17 @@ _WATCH_TIME: Final = 10  # Seconds for which the lab watches a node that has a r
 _VISIT_TIME: Final = 1  # Seconds on a branch.
 _VISIT_TIMEOUT: Final = 4  # Seconds that a visit may last longer, because the host may be busy.
 _POLL_INTERVAL: Final = 0.5
-_DELETION_DELAYS: Final = (0, 0.05, 0.2)  # Seconds between a download and the deletion of the cache.
+_DELETION_DELAYS: Final = (0, 0, 0.1)  # Seconds between a download and the deletion of the cache.
 _MAX_SHOWN_TRACES: Final = 8
 _SUCCESSOR: Final = "tmp/successor"  # The home directory of another account, inside the user's.
 _EMPTY_CACHE: Final = "export GOMODCACHE=$(mktemp -d)"
-# Like `rm -rf`, this lists the directory once. The pause stands for the time that it needs for large dependencies.
-_SLOW_DELETION: Final = "set -- * && rm -rf cache && sleep 1 && for it; do test $it = cache || rm -rf $it; done"
+# This works in the order of `rm -rf`. One process for each file of the ballast takes as long as a large dependency.
+_DELETE_CACHE: Final = (
+    f"cd ~/{MODULE_CACHE} && for it in $(ls -U); do"
+    " case $it in ballast*) find $it -type f -exec rm {} ';' ;; esac; rm -rf $it; done && rmdir $PWD"
+)
+_BALLAST_DIRECTORIES: Final = 16
+_BALLAST_FILES: Final = 200
 _HOOKS: Final = """\
 repos:
 - repo: local
@@ -147,7 +153,7 @@ class SideEffects:
         self._release(library, _THIRD)
         self._day.note("the credential helper", f"takes {_HELPER_DELAY} s")
         with self._token_in(has_netrc=False, delay=_HELPER_DELAY):
-            self._day.compare_under_run(Job(project, f"go get {library.path}@latest", {library.path: _THIRD}))
+            _require_twin_success(self._day.compare_under_run(Job(project, f"go get {library.path}@latest")))
 
     def visit_branch(self, route: str) -> None:
         """Spend a second on a branch without running `go`. Its new dependency's tag then moves, and main gets it."""
@@ -184,8 +190,9 @@ class SideEffects:
         project = self._known_project("script", self._library(route).path)
         self._day.clean_module_cache(self._member)
         for delay in _DELETION_DELAYS:
-            deletion = f"cd ~/{MODULE_CACHE} && {_SLOW_DELETION} && rmdir $PWD"
-            self._run(project, f"go mod download -modcacherw && sleep {delay} && {deletion}")
+            for laptop in self._laptops:
+                _add_ballast(laptop.directory / MODULE_CACHE)
+            self._run(project, f"go mod download -modcacherw && sleep {delay} && {_DELETE_CACHE}")
 
     def run_programs(self, route: str) -> None:
         """Start programs under `run`, with the Git host up and down. One is pre-commit, if it is installed."""
@@ -195,14 +202,14 @@ class SideEffects:
         (project / ".pre-commit-config.yaml").write_text(_HOOKS)
         self._day.shell(self._member, project, "git init -q && git add .")
         prelude = self._usual_directories()
-        self._day.compare([Job(project, BUILD_PROBE, prelude=prelude)])
+        self._run(project, BUILD_PROBE, prelude)
         outage = Trouble(self._rng.choice([Kind.UNAVAILABLE, Kind.UNAVAILABLE_AFTER_LOGIN, Kind.REFUSES]))
         self._compare_environments(project, prelude, PROBE_LINES[:1], NO_TROUBLE)
         self._compare_environments(project, prelude, PROBE_LINES, outage)
         if shutil.which("pre-commit"):
-            hooks = Job(project, "pre-commit run --all-files", prelude=prelude)
-            self._day.compare([hooks])
-            self._day.compare_under_run(hooks, outage)
+            line = "pre-commit run --all-files"
+            self._run(project, line, prelude)
+            _require_twin_success(self._day.compare_under_run(Job(project, line, prelude=prelude), outage))
 
     def uninstall_and_hand_over(self, route: str) -> None:
         """Uninstall p2pmods, and let another account use the module cache. This must be the day's last task."""
@@ -237,7 +244,7 @@ class SideEffects:
         first, *others = packages
         contributor = self._site.contributor
         work, clone = self._shared_project(contributor, first.path)
-        self._day.compare([Job(clone, self._day.build_line, prelude=learn_password())])
+        self._run(clone, self._day.build_line, learn_password())
         self._add_project(clone)
         (work / "feature.go").write_text(go_source("app", *(package.path for package in others)))
         self._push(contributor, work, "go mod tidy")
@@ -252,7 +259,7 @@ class SideEffects:
             self._day.expect_reconnect()
             self._pause(_WATCH_TIME)
         self._day.note(self._member.name, "learns the new password")
-        self._day.compare([Job(clone, self._day.build_line, prelude=learn_password())])
+        self._run(clone, self._day.build_line, learn_password())
 
     def _save_goproxy(self, value: str) -> None:
         for laptop in self._laptops:
@@ -350,8 +357,8 @@ class SideEffects:
         library.release(version, data=data)
         self._day.note("the Git host", f"has {library.path}@{version} {data.decode()}".rstrip())
 
-    def _run(self, project: Path, line: str) -> None:
-        self._day.compare([Job(project, line)])
+    def _run(self, project: Path, line: str, prelude: str = "") -> None:
+        _require_twin_success(self._day.compare([Job(project, line, prelude=prelude)]))
 
     def _pause(self, seconds: int) -> None:
         self._day.note(self._member.name, f"pauses for {seconds} s")
@@ -362,9 +369,27 @@ class SideEffects:
         self._results.append(Result(check, kind, self._member.name, subject, failure))
 
 
+def _require_twin_success(comparison: Comparison) -> None:
+    """Raise BenchFailed if the twin has failed, because the member would then pass with the same failure."""
+    (pair,) = comparison.pairs
+    if pair.twin.status:
+        raise BenchFailed(f"twin: {pair.line}: {pair.twin.output.strip()[-600:]}")
+
+
 def _wait_at_most(condition: Callable[[], bool], seconds: float) -> None:
     with suppress(BenchFailed):
         wait_until(condition, seconds, _POLL_INTERVAL)
+
+
+def _add_ballast(cache: Path) -> None:
+    """Add a large dependency to a module cache, which a deletion reaches after Go's clones on most file systems."""
+    for number in range(_BALLAST_DIRECTORIES):
+        (cache / f"ballast{number}@{_FIRST}").mkdir(parents=True, exist_ok=True)
+    *others, last = cache.glob("ballast*")
+    for directory in others:
+        shutil.rmtree(directory)
+    for number in range(_BALLAST_FILES):
+        (last / f"file{number}.go").touch()
 
 
 @contextmanager

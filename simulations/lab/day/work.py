@@ -107,9 +107,9 @@ class Workday:
                 self._compare([job], trouble if detour is Detour.TO_NODE else NO_TROUBLE, detour)
         return self.comparisons[-1]
 
-    def compare_under_run(self, job: Job, trouble: Trouble = NO_TROUBLE) -> None:
+    def compare_under_run(self, job: Job, trouble: Trouble = NO_TROUBLE) -> Comparison:
         """Like `compare`, but the member puts `p2pmods run --` before the command."""
-        self._compare([job], trouble, Detour.TO_NODE)
+        return self._compare([job], trouble, Detour.TO_NODE)
 
     def _compare(self, jobs: Sequence[Job], trouble: Trouble, detour: Detour | None) -> Comparison:
         prefix = f"{detour} " if detour else ""

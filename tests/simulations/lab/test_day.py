@@ -162,7 +162,6 @@ def test_a_member_has_no_side_effects_that_go_alone_lacks(tmp_path: Path) -> Non
     assert not day.failures, day.describe()
     checks = {result.check for result in day.results}
     assert checks >= {NOT_ERASED, FEW_REJECTIONS, NO_LOGIN, KEEPS_LOGIN, SAME_VARIABLES, SYSTEM_GO, NOTHING_LEFT}
-    assert all(pair.twin.status == 0 for comparison in day.comparisons for pair in comparison.pairs)
 
 
 @pytest.mark.long
