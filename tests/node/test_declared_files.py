@@ -7,6 +7,7 @@ import os
 import shutil
 import time
 from contextlib import contextmanager
+from functools import partial
 
 import pytest
 
@@ -24,6 +25,7 @@ from p2pmods.config.state.state_file import StateFile
 from p2pmods.config.values.private_lists import lists_from_go_env
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.sources.upstream.net.login_history import LoginHistory
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.datadir.lifecycle import reason_not_to_delete
 from p2pmods.store.datadir.vanished import VanishedZips
@@ -158,6 +160,11 @@ def running(world, disk, *, seed=False):
     return world.node(data=str(disk.data), module_cache=cache, replicate="auto", seed=seed, **world.meshed())
 
 
+def open_history(histories, data):
+    histories[data] = LoginHistory(data)
+    return histories[data]
+
+
 async def check_restart(world, disk, lost):
     async with running(world, disk, seed=DeclaredFile.SEED in lost) as node:
         commands = node.node.commands
@@ -184,6 +191,8 @@ async def test_every_file_goes_through_a_full_disk_a_restart_damage_and_deletion
     (world.directory / "cache").mkdir()
     make_quick(world), evict_quickly(world)
     monkeypatch.setattr("p2pmods.mesh.team.rotation.ROSTER_REFRESH_INTERVAL", 0.1)
+    histories = {}
+    monkeypatch.setattr("p2pmods.node.builders.upstream.LoginHistory", partial(open_history, histories))
     async with running(world, disk) as node:
         await join(node, swarm=AGREED)
         old = await add_project(world, node, WIDGET, name="old")
@@ -208,6 +217,7 @@ async def test_every_file_goes_through_a_full_disk_a_restart_damage_and_deletion
             projects.remove(str(unwanted))
         node.node.store.vanished.add([f"{GADGET}.zip"])
         node.node.store.vanished.save()
+        histories[disk.data].record_served("https://proxy.example", GADGET.path)
         await node.file(GADGET, "zip")
         await wait_until(lambda: disk.refused >= saved)
         await node.control("POST", "clean")

@@ -310,7 +310,7 @@ def unsupported_go(report: StatusReport) -> Iterator[Finding]:
 def _rejected_logins(report: StatusReport) -> Iterator[Finding]:
     fixes = {
         "goproxy": "update the password in GOPROXY",
-        "web_proxy": f"update the password in HTTPS_PROXY and HTTP_PROXY, and run `{suggest('on')}`",
+        "web_proxy": f"update the password in HTTPS_PROXY and HTTP_PROXY, and run `{suggest('on')}` in a terminal",
     }
     for login in report["health"].get("rejected_logins", []) if "health" in report else []:
         text = f"{login['host']} rejected your login, so background downloads are paused"
