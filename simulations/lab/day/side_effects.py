@@ -14,6 +14,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+import psutil
+
 from p2pmods.go.gocmd.run_go import read_go_env
 from p2pmods.go.gomod.module import escape_path
 from simulations.bench.children import BenchFailed
@@ -59,6 +61,7 @@ _FIRST, _SECOND, _THIRD = VERSIONS
 _HELPER_DELAY: Final = 6  # Seconds that a password manager waits for approval.
 _NOTICE_TIME: Final = 5  # Seconds that the node gets to notice a project, or to copy a fetched branch.
 _REACTION_TIMEOUT: Final = 20  # The most seconds that the node gets to react to a change.
+_BUSY_HOST_TIMEOUT: Final = 120  # The same while `go` commands are running on the host.
 _WATCH_TIME: Final = 10  # Seconds for which the lab watches a node that has a rejected password.
 _VISIT_TIME: Final = 1  # Seconds on a branch.
 _VISIT_TIMEOUT: Final = 4  # Seconds that a visit may last longer, because the host may be busy.
@@ -175,7 +178,7 @@ class SideEffects:
         self._pause(_VISIT_TIME)
         _wait_at_most(archive.exists, _VISIT_TIMEOUT)
         self._day.shell(self._member, clone, "git switch -q main")
-        _wait_at_most(lambda: not archive.exists(), _REACTION_TIMEOUT)
+        _await_removal(archive)
 
         library.git("tag", "-d", _SECOND)
         self._release(library, _SECOND, b"fixed")
@@ -379,6 +382,19 @@ def _require_twin_success(comparison: Comparison) -> None:
 def _wait_at_most(condition: Callable[[], bool], seconds: float) -> None:
     with suppress(BenchFailed):
         wait_until(condition, seconds, _POLL_INTERVAL)
+
+
+def _await_removal(file: Path) -> None:
+    """Give the node time to take back a file, which it may not do while a `go` command is running.
+
+    All laptops and seeds share the host's process table, so only the time without any such command counts.
+    """
+    deadline = time.monotonic() + _BUSY_HOST_TIMEOUT
+    quiet_time = 0.0
+    while file.exists() and quiet_time < _REACTION_TIMEOUT and time.monotonic() < deadline:
+        time.sleep(_POLL_INTERVAL)
+        if not any(process.info["name"] == "go" for process in psutil.process_iter(["name"])):
+            quiet_time += _POLL_INTERVAL
 
 
 def _add_ballast(cache: Path) -> None:
