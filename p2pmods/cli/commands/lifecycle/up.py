@@ -36,6 +36,7 @@ from p2pmods.cli.commands.lifecycle.installation_watch import (
     installed_files,
 )
 from p2pmods.cli.commands.lifecycle.parallel_node import run_parallel_node
+from p2pmods.cli.commands.lifecycle.standstill import stand_still_during_deletion
 from p2pmods.cli.commands.teams.team_plan import is_set_up_or_in_team
 from p2pmods.cli.fast_imports import fast_imports
 from p2pmods.cli.installer.listen_port import Caller, ensure_free_port, follow_service_node, has_default_address
@@ -217,6 +218,7 @@ async def _main(
         nursery.start_soon(supervised, "garbage collection", _collect_garbage, node)
         if removal is not None:
             nursery.start_soon(supervised, "removal", _stop_after_removal, removal, nursery.cancel_scope)
+            nursery.start_soon(supervised, "standstill", stand_still_during_deletion, config.data, beat)
         if with_parent:
             nursery.start_soon(supervised, "parent process watcher", _stop_with_parent, config, nursery.cancel_scope)
         elif is_service:
