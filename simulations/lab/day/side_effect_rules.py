@@ -25,7 +25,7 @@ SAME_VARIABLES: Final = "same variables under `run`"
 SYSTEM_GO: Final = "`go` is the system's under `run`"
 NOTHING_LEFT: Final = "`uninstall` leaves nothing"
 MAX_EXTRA_REJECTIONS: Final = 3  # At each gate, in a day.
-_DOCUMENTED_VARIABLES: Final = ("GOPROXY", "GONOPROXY", "GONOSUMDB")  # Patterns for those that `run` may set.
+_DOCUMENTED_VARIABLES: Final = ("GOPROXY", "GONOPROXY", "GONOSUMDB", "_P2PMODS_*")  # those that `run` may set
 
 
 def judge_logins(comparisons: Sequence[Comparison], member: LoginUse, twin: LoginUse) -> Iterator[Result]:

@@ -187,9 +187,11 @@ def _hidden_rejection(pair: Pair) -> str:
 
 
 def _judge_rejections(comparison: Comparison) -> Iterator[Result]:
+    """`run` checks the host with one login of its own. `judge_logins` limits the total of those for the day."""
     member, twin = comparison.member_logins.git_rejections, comparison.twin_logins.git_rejections
+    allowed = twin + 1 if comparison.detour is Detour.TO_NODE else twin
     if member or twin:
-        failure = f"the member was rejected {member} times, and the twin {twin}" if member > twin else ""
+        failure = f"the member was rejected {member} times, and the twin {twin}" if member > allowed else ""
         yield Result(REJECTIONS, "commands", TWINNED, _subject(comparison), failure)
 
 

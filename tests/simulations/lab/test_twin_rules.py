@@ -50,6 +50,11 @@ def rejected(count: int) -> LoginUse:
     return LoginUse(rejections={Gate.GIT_HTTPS: count})
 
 
+def rejected_under_run(member: int, twin: int) -> Comparison:
+    logins = {"member_logins": rejected(member), "twin_logins": rejected(twin)}
+    return replace(refused(NO_BRANCH), via=Via.GIT, detour=Detour.TO_NODE, **logins)
+
+
 def outcome(version: str, seconds: float = 12) -> Outcome:
     files = {"go.mod": f"module app\n\nrequire (\n\t{LIB} {version or CURRENT} // indirect\n)\n"}
     return Outcome(0 if version else 1, "" if version else "disallowed version string", files, seconds)
@@ -100,6 +105,8 @@ CASES = {
         replace(refused(NO_BRANCH), member_logins=rejected(3), twin_logins=rejected(2)),
         [REJECTIONS],
     ),
+    "the check of `run` is rejected too": (rejected_under_run(3, 2), []),
+    "more rejections under `run`": (rejected_under_run(4, 2), [REJECTIONS]),
     "the same version": (get("latest", NEWER, NEWER), []),
     "an old answer": (get("latest", CURRENT, NEWER), [SAME]),
     "only the member fails": (get("latest", FAILS, NEWER), [SAME]),
