@@ -51,7 +51,7 @@ def _outwait_deletion(data: Path, beat: Callable[[], object]) -> bool:
     """Block for as long as `data` is being deleted, and return whether it was."""
     deadline = time.monotonic() + MAX_DURATION
     was_deleting = False
-    while time.monotonic() < deadline:
+    while os.path.lexists(data) and time.monotonic() < deadline:
         with suppress(BeingDeleted):
             DeletionWatch(data).require_quiet(data)
             break

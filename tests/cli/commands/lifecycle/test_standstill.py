@@ -35,3 +35,4 @@ async def test_a_file_is_restored_unless_all_are_deleted(tmp_path, monkeypatch, 
         first.touch()
     assert data.exists() == first.exists() == (not is_all)
     assert bool(beats) == is_all
+    assert len(beats) <= len(others) + 1, "The node goes on as soon as the directory is gone."
