@@ -201,6 +201,8 @@ class ModuleProxyApi:
         """Record a failure, and return the response for it."""
         path = module_path(route)
         key = route.key if isinstance(route, FileRoute) else None
+        if key is not None and access.session is not None and access.session.client_env is not None:
+            access.session.client_env.record_failure(key.url_path)
         is_unidentified = key is not None and access.session is None and not (access.is_remote or cached_only)
         known = Circumstances(
             access,

@@ -10,6 +10,7 @@ fix, and an old answer would hide that behind outdated code.
 | refuses a user who never had access      | gets the old answer                                      |
 | refuses a user whose login used to work  | fails with the cause, unless the version was published   |
 | is up, but that user's settings broke    | fails with the cause, unless the version was published   |
+| has rejected a login that `go` will try  | is left to `go`, unless the version was published        |
 | has no such branch                       | fails with the host's message                            |
 
 An old answer never lowers a requirement, and never selects a tag that the host has dropped. A request that cannot
@@ -33,6 +34,7 @@ from p2pmods.sources.upstream.errors import (
     AccessDenied,
     BrokenSettings,
     InvalidRevision,
+    LeftToGo,
     LoginRejected,
     UnknownHost,
     Unreachable,
@@ -68,7 +70,7 @@ class OldAnswer:
     version: str  # the result of a query, or the newest version in a list
     highest_known: str  # the highest version of the module on this machine, including pseudo-versions
     is_dropped: bool = False  # the upstream's last list no longer had `version`
-    # These two are looked up only after AccessDenied or NotFound.
+    # These two are looked up only after AccessDenied, LeftToGo or NotFound.
     past_access: PastAccess = PastAccess.NOTHING
     is_published: bool = False  # `version` was published or imported, so the upstream may never have had it
 
@@ -95,6 +97,8 @@ def objection_to(old: OldAnswer, upgrades: Upgrades | None, *, is_complete: bool
     tried = [old.cause]
     if isinstance(old.cause, InvalidRevision) and old.branch is not None:
         return FetchFailed(name, FailureVerdict.NOT_FOUND, tried)
+    if isinstance(old.cause, LeftToGo) and not old.is_published:  # The login may work again.
+        return FetchFailed(name, FailureVerdict.UNAVAILABLE, tried)
     if _has_lost_access(old) and not old.is_published:
         if isinstance(old.cause, BrokenSettings):
             return FetchFailed(name, FailureVerdict.REFUSED, tried)

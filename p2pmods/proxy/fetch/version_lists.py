@@ -70,7 +70,7 @@ from p2pmods.proxy.fetch.upstream_history import UpstreamHistory, listed_version
 from p2pmods.proxy.fetch.version_cooldown import AllTooYoung, Cooldown
 from p2pmods.proxy.fetch.withdrawals import refused_failure
 from p2pmods.proxy.ingest.fetch_result import CachedOnlyMiss, FetchFailed, FetchResult, failure_verdict
-from p2pmods.sources.upstream.errors import AccessDenied, InvalidRevision, Unresponsive
+from p2pmods.sources.upstream.errors import AccessDenied, InvalidRevision, LeftToGo, Unresponsive
 from p2pmods.sources.upstream.net.circuit_breaker import MAX_SILENCE_TIMEOUT, SILENCE_TIMEOUT
 from p2pmods.sources.upstream.prefix_search import (
     MAX_DEPTH,
@@ -434,7 +434,7 @@ class VersionLists:
         highest = (await trio.to_thread.run_sync(sort_versions, [version, *cached]))[-1]
         is_dropped = bool(await self._history.dropped_tags(path, [version]))
         old = OldAnswer(path, query_key, cause, version, highest, is_dropped)
-        if not isinstance(cause, (AccessDenied, NotFound)):
+        if not isinstance(cause, (AccessDenied, LeftToGo, NotFound)):
             return old
         module = ModuleVersion(path, version)
         if isinstance(cause, NotFound) and not await self._history.is_published(module, cause.source):

@@ -106,6 +106,10 @@ class LoginPaused(Postponed):
     """The login was rejected, and no command depends on the node to send it again; see `net/login_guard.py`."""
 
 
+class LeftToGo(LoginPaused):
+    """The login was rejected, and `go` sends it to the same proxy by itself if the node fails the request."""
+
+
 class Withheld(UpstreamUnavailable):
     """The request was not sent, because its recipient must not see the module path. The host has not failed."""
 

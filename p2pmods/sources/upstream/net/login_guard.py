@@ -11,13 +11,18 @@ rules:
    is no control request, or it gets no answer, the third rejection has that effect. Those three are about different
    modules, so that one missing module cannot cause a pause.
 4. The pause ends when a command succeeds with the login, or after a day. Other credentials are another login.
+
+A `go` command with a `|` after the node repeats each failed request itself, so it would be rejected twice. Its
+rejections therefore count too, and during the pause its requests are left to `go`. The node cannot see the responses,
+but it ends the pause when such a file appears in the module cache.
 """
 
 from __future__ import annotations
 
 import math
+import os
 import time
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass, field
 from enum import Enum, StrEnum, auto
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -33,7 +38,9 @@ from p2pmods.sources.upstream.net.login_history import MAX_ENTRIES, Login, Login
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
+    from pathlib import Path
 
+MAX_WATCHED_FILES: Final = 16
 MAX_REJECTIONS: Final = 3
 PAUSE_DURATION: Final = 86400.0  # seconds
 ACCEPTANCE_TTL: Final = 1.0  # seconds after an accepted request for which no trial is needed
@@ -87,6 +94,8 @@ class _State:
     trials: list[float] = field(default_factory=list)  # when each trial that is in flight started
     counted_modules: set[str] = field(default_factory=set)  # those that `rejections` are about
     tried_modules: set[str] = field(default_factory=set)  # those of them that are not requested again
+    watched_files: list[Path] = field(default_factory=list)  # those that `go` was left to download
+    trusts_files: bool = True  # false if one has appeared, and the login has not been ACCEPTED since
     lock: trio.Lock = field(default_factory=trio.Lock)  # held while the history is read, or a rejection is checked
     changed: trio.lowlevel.ParkingLot = field(default_factory=trio.lowlevel.ParkingLot)
 
@@ -102,16 +111,26 @@ class LoginGuard:
     def is_paused(self, login: Login | None) -> bool:
         """Return whether background work has stopped sending `login`."""
         state = None if login is None else self._states.get(login)
-        return state is not None and self._rejections(state) >= MAX_REJECTIONS
-
-    def is_probably_stale(self, login: Login | None) -> bool:
-        """Return whether `login` was rejected, and has not been accepted since the calling task's command began."""
-        if login is None:
+        if login is None or state is None:
             return False
+        if state.trusts_files and any(map(os.path.exists, state.watched_files)):
+            self._forget_rejections(login, state)
+            state.is_doubted, state.trusts_files = True, False  # The file may have come from another proxy.
+        return self._rejections(state) >= MAX_REJECTIONS
+
+    def watch_file(self, login: Login, file: Path) -> None:
+        """Record that `go` is about to download `file` with `login`, which works again if the file appears."""
         state = self._state(login)
-        may_be_paused = state.fingerprint is None and bool(self.history.fingerprints(login.host))
+        if not os.path.exists(file):
+            state.watched_files = [*state.watched_files, file][-MAX_WATCHED_FILES:]
+
+    async def is_probably_stale(self, login: Login) -> bool:
+        """Return whether `login` was rejected, and has not been accepted since the calling task's command began."""
+        state = self._state(login)
+        if self._has_unread_history(login, state):
+            await self._read_history(login, state)
         has_worked = state.accepted_sent_at >= current_context().started_at
-        return not has_worked and (state.is_doubted or may_be_paused or self.is_paused(login))
+        return not has_worked and (self.is_paused(login) or state.is_doubted)
 
     @asynccontextmanager
     async def turn(self, login: Login, module: str = "", *, may_be_ignored: bool = False) -> AsyncIterator[None]:
@@ -141,8 +160,9 @@ class LoginGuard:
                 raise _paused_error(login)
             if state.lock.locked():
                 next_trial_at = math.inf
-            elif state.fingerprint is None and self.history.fingerprints(login.host):
-                await self._read_history(login, state)
+            elif self._has_unread_history(login, state):
+                with until_command_waits():
+                    await self._read_history(login, state)
                 continue
             elif _is_recent(state.not_rejected_at if may_be_ignored else state.accepted_at):
                 return False
@@ -167,6 +187,7 @@ class LoginGuard:
             return  # The password may have changed while the request was in flight.
         if answer is Answer.ACCEPTED:
             self._forget_rejections(login, state)
+            state.trusts_files = True
             state.accepted_at = trio.current_time()
         if not self._rejections(state):
             state.not_rejected_at = trio.current_time()
@@ -180,16 +201,21 @@ class LoginGuard:
         sent_at: float,
         module: str = "",
         is_forbidden: bool = False,
+        is_repeated: bool = False,
     ) -> None:
         """Return if the caller should report the rejection of its request, and raise LoginPaused otherwise.
 
         `control` sends the control request. `is_forbidden` marks a 403, which a suspended account gets, but which
-        usually is about the `module`. So it is reported until the pause.
+        usually is about the `module`. So it is reported until the pause. `is_repeated` marks a request that `go` will
+        repeat. Only that counts among the rejections of a command, and all of them are reported.
         """
-        if has_waiting_command():
-            return
-        state = self._state(login)
-        with until_command_waits():
+        state, is_command = self._state(login), has_waiting_command()
+        if is_command:
+            has_worked = state.accepted_sent_at >= current_context().started_at
+            if has_worked or is_forbidden or not is_repeated or state.lock.locked():
+                return
+            module = ""  # The user may well try the same module again and again.
+        with nullcontext() if is_command else until_command_waits():
             async with self._locked(state):
                 if state.accepted_sent_at >= sent_at:
                     return
@@ -198,18 +224,19 @@ class LoginGuard:
                     if answer in _PASSES:
                         return
                     await self._count(login, state, answer, module, is_forbidden)
-            if self.is_paused(login) or not is_forbidden:
+            if not is_command and (self.is_paused(login) or not is_forbidden):
                 raise _paused_error(login)
 
-    def record_renewal(self, login: Login, former: Login) -> None:
+    def record_renewal(self, login: Login, former: Login, *, is_repeated: bool) -> None:
         """Record that a request was rejected with `former` and then with `login`.
 
-        GOAUTH may give a new token each time, so that token must not start with a clean record.
+        GOAUTH may give a new token each time, so that token must not start with a clean record. For `is_repeated`, see
+        `check_rejection`.
         """
         state, former_state = self._state(login), self._state(former)
         if self.is_paused(former):
             state.rejections = former_state.rejections
-        elif not has_waiting_command():
+        elif is_repeated or not has_waiting_command():
             total = max(self._rejections(state), self._rejections(former_state)) + 1
             state.rejections = Rejections(min(total, MAX_REJECTIONS - 1), float(self._clock()))
 
@@ -238,6 +265,7 @@ class LoginGuard:
         """A command must not wait for a fingerprint, so without one, forget all that belong to no other login."""
         state.rejections = Rejections()
         state.is_doubted = False
+        state.watched_files.clear()
         saved = self.history.fingerprints(login.host)
         if state.fingerprint is not None:
             saved &= {state.fingerprint}
@@ -246,11 +274,14 @@ class LoginGuard:
         for fingerprint in saved:
             self.history.forget_rejections(login.host, fingerprint)
 
+    def _has_unread_history(self, login: Login, state: _State) -> bool:
+        return state.fingerprint is None and bool(self.history.fingerprints(login.host))
+
     async def _read_history(self, login: Login, state: _State) -> None:
-        with until_command_waits():
-            async with self._locked(state):
-                saved = self.history.rejections(login.host, await self._fingerprint(login, state))
-                state.rejections = max(state.rejections, saved)
+        async with self._locked(state):
+            saved = self.history.rejections(login.host, await self._fingerprint(login, state))
+            state.rejections = max(state.rejections, saved)
+            state.is_doubted |= saved.total > 0
 
     async def _fingerprint(self, login: Login, state: _State) -> str:
         if state.fingerprint is None:

@@ -132,6 +132,7 @@ class ProxyClient:
         self.last_success: float | None = None  # the Unix time at which any host last delivered a file
         self._pool = ConnectionPool(environ, self.limits.idle_timeout, logins)
         self.web_routes = self._pool.routes
+        self.web_logins = self._pool.logins
         self.uplink = Uplink()
         self._network = network or NetworkPolicy()
         self.download_pacer = Pacer(limits.download_reserve)
@@ -295,7 +296,7 @@ class ProxyClient:
             await await_or_unresponsive(url, watchdog.watch(check))
         elif credentials := await self._credentials.find(url, request.goauth):
             request.url = parse_request_url(base, request.path, credentials, any_port=request.goauth.matches_any_port)
-        self._credentials.leave_to_go(request, self._pool.connection_key(url).via)
+        await self._credentials.leave_to_go(request, self._pool.connection_key(url).via)
         request.deadline = started + self.limits.total_timeout(request.kind)
         request.is_public = request.kind is ResourceKind.ZIP and self.is_anonymous(base)
         request.uses_goauth = not request.is_chosen_by_others and url.scheme == "https" and not parse_url(base).user

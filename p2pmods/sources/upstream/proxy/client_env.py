@@ -15,6 +15,7 @@ from __future__ import annotations
 import time
 from functools import cached_property, partial
 from itertools import count, pairwise
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import trio
@@ -28,8 +29,8 @@ from p2pmods.sources.upstream.proxy.goauth import GoAuth
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-    from pathlib import Path
 
+    from p2pmods.go.gomod.goproxy import ProxyStep
     from p2pmods.go.gomod.patterns import PathMatcher
 
 MAX_ENVIRON_SIZE: Final = 6 << 20  # bytes; Linux cannot start a program with more (see bprm_stack_limits)
@@ -64,6 +65,7 @@ class ClientEnvironment:
         self.hosts_needing_login: set[str] = set()  # the proxies that have rejected the node's credentials
         self.hosts_refusing_login: set[str] = set()  # those whose last response has rejected this client's as well
         self.hosts_tried: set[str] = set()  # those to which the node has sent a request that this client waited for
+        self.left_files: dict[str, Callable[[Path], None]] = {}  # by URL path; see `record_failure`
         self.silent_hosts: frozenset[str] = frozenset()  # the Git hosts that have just not answered `p2pmods run`
         self._private_paths = private_paths
         self.is_go = program is not None
@@ -91,12 +93,16 @@ class ClientEnvironment:
         """Whether this is a `go` command that goes on to `direct` if the node does not find a module."""
         return self.is_go and any(step.kind == "direct" for step in self._settings.downloads().proxies)
 
-    def falls_back_to(self, base: str) -> bool:
-        """Return whether this is a `go` command that asks the proxy at the URL `base` after any error of the node."""
-        if not self.is_go:
-            return False
-        steps = self._settings.downloads().proxies
-        return any(earlier.fall_through_any and step.url == base for earlier, step in pairwise(steps))
+    @cached_property
+    def fallbacks(self) -> dict[str | None, ProxyStep]:
+        """The proxies that this `go` command asks after any error of the node, by URL."""
+        steps = self._settings.downloads().proxies if self.is_go else ()
+        return {step.url: step for earlier, step in pairwise(steps) if earlier.fall_through_any}
+
+    def record_failure(self, url_path: str) -> None:
+        """Record that the node has no source for a file. If it is in `left_files`, report where `go` will put it."""
+        if (watch := self.left_files.pop(url_path, None)) is not None:
+            watch(Path(self._settings.emulate_go_env()["GOMODCACHE"], "cache", "download", url_path))
 
     @cached_property
     def _settings(self) -> GoSettings:
@@ -132,6 +138,12 @@ def current_client_env() -> ClientEnvironment | None:
     if context.client_env is None or not context.purpose.may_prompt:
         return None
     return cast("ClientEnvironment | None", context.client_env())
+
+
+def is_repeated_by_go() -> bool:
+    """Return whether the calling task serves a `go` command that tries another proxy if the node fails."""
+    command = current_client_env()
+    return command is not None and bool(command.fallbacks)
 
 
 def vcs_env_for(path: str) -> ClientEnvironment | None:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from functools import partial
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -13,12 +14,10 @@ from p2pmods.base.concurrency.waiting_clients import (
     has_waiting_command,
     record_personal_failure,
 )
-from p2pmods.sources.upstream.errors import Abandoned, LoginPaused, UpstreamFailed, UpstreamRefused
-from p2pmods.sources.upstream.limits import ResourceKind
-from p2pmods.sources.upstream.proxy.client_env import current_client_env
+from p2pmods.sources.upstream.errors import Abandoned, LeftToGo, UpstreamFailed, UpstreamRefused
+from p2pmods.sources.upstream.proxy.client_env import current_client_env, is_repeated_by_go
 from p2pmods.sources.upstream.proxy.goauth import GoAuth, Headers, find_credentials, url_prefix_for
 from p2pmods.sources.upstream.proxy.proxy_logins import login_of
-from p2pmods.sources.upstream.proxy.transfer import RangeProbe
 from p2pmods.sources.upstream.proxy.web_proxy_logins import web_login_of
 
 if TYPE_CHECKING:
@@ -29,8 +28,6 @@ if TYPE_CHECKING:
     from p2pmods.sources.upstream.proxy.host_liveness import HostChecker
     from p2pmods.sources.upstream.proxy.request import UpstreamRequest
     from p2pmods.sources.upstream.proxy.url import RequestUrl
-
-_DOWNLOADS: Final = (ResourceKind.MOD, ResourceKind.ZIP)  # After a failed query, the node may give an old answer.
 
 
 class RequestCredentials:
@@ -88,7 +85,10 @@ class RequestCredentials:
                     if is_repeated and (may_erase or request.status == 200):
                         await request.goauth.confirm(request.url.full_url, request.status)
             except UpstreamFailed:
-                is_repeated = await self._renew_credentials(request) or await self._use_command_credentials(request)
+                is_up_to_go = is_repeated and is_repeated_by_go()  # It tries the command's credentials itself.
+                is_repeated = await self._renew_credentials(request)
+                if not is_repeated and not is_up_to_go:
+                    is_repeated = await self._use_command_credentials(request)
                 if not is_repeated:
                     _record_login(request)
                     raise
@@ -96,25 +96,28 @@ class RequestCredentials:
                 _record_login(request)
                 return
 
-    def leave_to_go(self, request: UpstreamRequest, web_proxy: str | None) -> None:
-        """Raise LoginPaused for a download whose login is probably stale, if `go` then requests the file itself.
+    async def leave_to_go(self, request: UpstreamRequest, web_proxy: str | None) -> None:
+        """Raise LeftToGo for a request whose login is probably stale, if `go` then sends the request itself.
 
-        Otherwise each file would cost a rejected login twice. A command's first request is always sent, to find out
-        whether the login works again. GOAUTH commands are exempt, because they usually renew the login.
+        Otherwise each file would cost a rejected login twice. Until the login is paused, a command's first request is
+        sent, to find out whether the login works.
         """
         command = current_client_env()
         if self._logins is None or command is None or not has_waiting_command():
             return
-        is_first = request.url.authority not in command.hosts_tried
-        command.hosts_tried.add(request.url.authority)
-        is_download = request.kind in _DOWNLOADS and not isinstance(request.transfer, RangeProbe)
-        if is_first or not is_download:
+        logins = filter(None, (login_of(request.url), web_login_of(web_proxy)))
+        stale = [login for login in logins if await self._logins.is_probably_stale(login)]
+        if not any(map(self._logins.is_paused, stale)):
+            is_first = request.url.authority not in command.hosts_tried
+            command.hosts_tried.add(request.url.authority)
+            if is_first or request.goauth.has_commands:  # A GOAUTH command may be renewing the login.
+                return
+        if not stale or (fallback := command.fallbacks.get(request.base)) is None:
             return
-        own_login = None if request.goauth.has_commands else login_of(request.url)
-        is_stale = any(map(self._logins.is_probably_stale, (own_login, web_login_of(web_proxy))))
-        if is_stale and command.falls_back_to(request.base):
-            record_personal_failure()
-            raise LoginPaused(request.url.name, "left to `go`, because the login was rejected")
+        if not fallback.fall_through_any:  # Otherwise `go` may get the file elsewhere.
+            command.left_files[request.path] = partial(self._logins.watch_file, stale[0])
+        record_personal_failure()
+        raise LeftToGo(request.url.name, "left to `go`, because the login was rejected")
 
     async def _use_command_credentials(self, request: UpstreamRequest) -> bool:
         """After a 401, switch to the GOAUTH and netrc of the command. Return whether they have other credentials.

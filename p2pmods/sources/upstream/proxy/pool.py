@@ -69,7 +69,7 @@ class ConnectionPool:
     """
 
     def __init__(self, environ: Mapping[str, str], idle_timeout: float, logins: LoginGuard | None = None) -> None:
-        self._logins = WebProxyLogins(logins, self._contact)
+        self.logins = WebProxyLogins(logins, self._contact)
         self.routes = WebRoutes(environ)
         self._idle_timeout = idle_timeout
         self._environ = environ
@@ -170,14 +170,14 @@ class ConnectionPool:
         if via is None:
             return await connection.send_request(encode(None))
         try:
-            async with self._logins.turn(via):
+            async with self.logins.turn(via):
                 sent_at = trio.current_time()
                 head = await connection.send_request(encode(via))
                 if head.status == 407:
                     self.routes.record_rejected_login(connection.route)
-                    await self._logins.record_rejected(via, connection.route, sent_at=sent_at)
+                    await self.logins.record_rejected(via, connection.route, sent_at=sent_at)
                 elif head.status != 403 and head.status < 500:
-                    self._logins.record_allowed(via, url, sent_at=sent_at)
+                    self.logins.record_allowed(via, url, sent_at=sent_at)
                 return head
         except (LoginPaused, trio.Cancelled):
             connection.close()
@@ -186,11 +186,11 @@ class ConnectionPool:
     def paused_proxy(self, url: Destination) -> str | None:
         """Return the web proxy whose rejected password keeps background work from `url`, if any."""
         via = self._without_paused(url, self.routes.for_background(url))[0].proxy_for(url)
-        return via if self._logins.is_paused(via) else None
+        return via if self.logins.is_paused(via) else None
 
     def _without_paused(self, url: Destination, routes: Sequence[WebRoute]) -> Sequence[WebRoute]:
         """Drop the routes with a rejected password, if another has a web proxy, and so may have the new one."""
-        others = [route for route in routes if not self._logins.is_paused(route.proxy_for(url))]
+        others = [route for route in routes if not self.logins.is_paused(route.proxy_for(url))]
         return others if any(route.proxy_for(url) for route in others) else routes
 
     def _take_idle(self, url: RequestUrl) -> RoutedConnection | None:
@@ -230,7 +230,7 @@ class ConnectionPool:
         first, *fallbacks = by_proxy.values()
 
         async def open_fallback(group: list[WebRoute]) -> tuple[Stream, WebRoute]:
-            async with self._logins.turn(_tunneling_proxy(group[0], url)):
+            async with self.logins.turn(_tunneling_proxy(group[0], url)):
                 return await self._open_trusted(url, watchdog, group)
 
         calls = [partial(self._open_trusted, url, watchdog, first)]
@@ -244,7 +244,7 @@ class ConnectionPool:
             return await race([Attempt(call, DEFAULT_HEAD_START) for call in calls], recoverable=errors, close=close)
 
         try:
-            async with self._logins.turn(_tunneling_proxy(first[0], url)):  # This wait is no silence of the host.
+            async with self.logins.turn(_tunneling_proxy(first[0], url)):  # This wait is no silence of the host.
                 return await watchdog.watch(open_first if fallbacks else calls[0], close=close)
         except (OSError, ConnectionLost) as error:
             raise ConnectFailed(root_cause_message(error)) from error
@@ -315,10 +315,10 @@ class ConnectionPool:
         except ProxyLoginRejected:
             self.routes.record_rejected_login(route)
             with watchdog.suspended():
-                await self._logins.record_rejected(via, route, sent_at=sent_at)
+                await self.logins.record_rejected(via, route, sent_at=sent_at)
             raise
         if _tunneling_proxy(route, url) is not None:
-            self._logins.record_allowed(via, url, sent_at=sent_at)
+            self.logins.record_allowed(via, url, sent_at=sent_at)
         return stream
 
     async def _contact(self, via: str, url: RequestUrl, route: WebRoute) -> None:

@@ -15,6 +15,7 @@ from p2pmods.sources.upstream.limits import ResourceKind
 from p2pmods.sources.upstream.net.login_guard import CONTROL_TIMEOUT, Answer, LoginGuard
 from p2pmods.sources.upstream.net.login_history import MAX_ENTRIES, Login
 from p2pmods.sources.upstream.net.streams import ConnectFailed, ConnectionLost
+from p2pmods.sources.upstream.proxy.client_env import is_repeated_by_go
 from p2pmods.sources.upstream.proxy.request import UpstreamRequest
 from p2pmods.sources.upstream.proxy.response_classification import Retryable
 from p2pmods.sources.upstream.proxy.transfer import Transfer
@@ -78,10 +79,15 @@ class ProxyLogins:
             if self._guard is None or login is None or request.status not in _REJECTIONS or is_about_file:
                 raise
             if first is not None and first != login:
-                self._guard.record_renewal(login, first)
+                self._guard.record_renewal(login, first, is_repeated=is_repeated_by_go())
             control = partial(self._send_control, request, self._guard.history.served_path(request.url.name))
             await self._guard.check_rejection(
-                login, control, sent_at=sent_at, module=_module(request), is_forbidden=request.status == 403
+                login,
+                control,
+                sent_at=sent_at,
+                module=_module(request),
+                is_forbidden=request.status == 403,
+                is_repeated=is_repeated_by_go(),
             )
             raise
 

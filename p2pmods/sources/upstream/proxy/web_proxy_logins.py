@@ -19,6 +19,7 @@ from p2pmods.sources.upstream.net.login_guard import CONTROL_TIMEOUT, Answer, Lo
 from p2pmods.sources.upstream.net.login_history import MAX_ENTRIES, Login
 from p2pmods.sources.upstream.net.proxy_url import proxy_address
 from p2pmods.sources.upstream.net.streams import ConnectFailed, ConnectionLost, ProxyLoginRejected
+from p2pmods.sources.upstream.proxy.client_env import is_repeated_by_go
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -45,12 +46,12 @@ class WebProxyLogins:
     def __init__(
         self, guard: LoginGuard | None, contact: Callable[[str, RequestUrl, WebRoute], Awaitable[None]]
     ) -> None:
-        self._guard = guard
+        self.guard = guard
         self._contact = contact
         self._allowed: BoundedDict[str, RequestUrl] = BoundedDict(MAX_ENTRIES)  # by the proxy's `host:port`
 
     def is_paused(self, via: str | None) -> bool:
-        return self._guard is not None and self._guard.is_paused(web_login_of(via))
+        return self.guard is not None and self.guard.is_paused(web_login_of(via))
 
     def turn(self, via: str | None) -> AbstractAsyncContextManager[None]:
         """Wait until the block may send the password in `via`. Raises LoginPaused.
@@ -58,20 +59,20 @@ class WebProxyLogins:
         The block must report the proxy's response with `record_allowed` or `record_rejected`.
         """
         login = web_login_of(via)
-        return nullcontext() if self._guard is None or login is None else self._guard.turn(login)
+        return nullcontext() if self.guard is None or login is None else self.guard.turn(login)
 
     def record_allowed(self, via: str, url: RequestUrl, *, sent_at: float) -> None:
         """Record that the proxy has passed on a request or a connection for `url`."""
-        if self._guard is not None and (login := web_login_of(via)) is not None:
+        if self.guard is not None and (login := web_login_of(via)) is not None:
             self._allowed[login.host] = replace(url, target="/", credentials=())
-            self._guard.record(login, Answer.ACCEPTED, sent_at=sent_at)
+            self.guard.record(login, Answer.ACCEPTED, sent_at=sent_at)
 
     async def record_rejected(self, via: str, route: WebRoute, *, sent_at: float) -> None:
         """Return if the caller should report the rejection, and raise LoginPaused otherwise."""
-        if self._guard is not None and (login := web_login_of(via)) is not None:
-            self._guard.record(login, Answer.REJECTED, sent_at=sent_at)
+        if self.guard is not None and (login := web_login_of(via)) is not None:
+            self.guard.record(login, Answer.REJECTED, sent_at=sent_at)
             control = partial(self._send_control, via, route, self._allowed.get(login.host))
-            await self._guard.check_rejection(login, control, sent_at=sent_at)
+            await self.guard.check_rejection(login, control, sent_at=sent_at, is_repeated=is_repeated_by_go())
 
     async def _send_control(self, via: str, route: WebRoute, url: RequestUrl | None) -> Answer:
         if url is None:

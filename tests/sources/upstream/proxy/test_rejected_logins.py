@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import ssl
 from collections import Counter
-from contextlib import suppress
 from functools import partial
 
 import pytest
@@ -131,6 +130,30 @@ class Office:
     async def command(self, module="example.com/first", client_env=None):
         with client_waits(started_at=trio.current_time(), client_env=client_env):
             return await self.get(module)
+
+    async def run_go(self, separator="|", kind=ResourceKind.MOD):
+        """Request all modules as a `go` command whose next proxy follows `separator`. Return how many it gets."""
+        environ = {
+            **self.user.environ,
+            "GOENV": "off",
+            "GOMODCACHE": str(self.user.home / "mod"),
+            "GOPROXY": f"http://127.0.0.1:9{separator}{self.url}",
+        }
+        client_env = ClientEnvironment(environ, Patterns(), program=self.user.home / "go")
+        served = 0
+        with client_waits(started_at=trio.current_time(), client_env=client_env):
+            for module in MODULES:
+                path = f"{module}/@v/{'list' if kind is ResourceKind.LIST else 'v1.0.0.mod'}"
+                try:
+                    served += bool(await self.client.get(self.url, path, kind))
+                except SourceError:
+                    client_env.record_failure(path)
+        return served
+
+    def add_to_module_cache(self, module):
+        file = self.user.home / "mod/cache/download" / module / "@v/v1.0.0.mod"
+        file.parent.mkdir(parents=True)
+        file.touch()
 
     async def background(self, modules=MODULES, purpose=FetchPurpose.BACKGROUND):
         """Request all modules at once on new connections, a while after the last response. Count the outcomes."""
@@ -365,24 +388,73 @@ async def test_command_with_its_own_netrc_skips_the_nodes_rejected_login(office)
     assert (office.rejected, office.paused) == (2, [LoginSource.GOAUTH])
 
 
-@pytest.mark.parametrize("office", ["netrc", "URL", "plain HTTP"], indirect=True)
-@pytest.mark.parametrize(("separator", "rejected"), [("|", 1), (",", len(MODULES))])
-async def test_only_a_command_that_falls_back_is_left_to_log_in_by_itself(office, separator, rejected):
-    async def run_go():
-        environ = {**office.user.environ, "GOENV": "off", "GOPROXY": f"http://127.0.0.1:9{separator}{office.url}"}
-        client_env = ClientEnvironment(environ, Patterns(), program=office.user.home / "go")
-        served = 0
-        with client_waits(started_at=trio.current_time(), client_env=client_env):
-            for module in MODULES:
-                with suppress(SourceError):
-                    served += bool(await office.get(module))
-        return served
-
+@each_login
+@pytest.mark.parametrize("has_worked", [True, False])
+async def test_commands_that_fall_back_cost_three_rejections_a_day_even_across_restarts(office, has_worked):
+    if has_worked:
+        await office.command()
     office.password = "newer"
-    assert (await run_go(), office.rejected) == (0, rejected)
+    for kind in 4 * [ResourceKind.MOD, ResourceKind.LIST]:
+        office.client.network_changed()
+        assert await office.run_go(kind=kind) == 0
+        if office.paused:
+            office.start_node()
+    assert await office.background() == ALL_PAUSED
+    assert office.rejected == (2 if has_worked else 3)
+
     office.password = "old"
-    office.denied = {"example.com/m3": 401}
-    assert await run_go() == len(MODULES) - 1
+    office.now += PAUSE_DURATION
+    assert await office.run_go() == len(MODULES)
+
+
+@pytest.mark.parametrize("office", ["netrc", "URL", "plain HTTP"], indirect=True)
+async def test_command_without_a_fallback_sends_all_its_requests_during_the_pause(office):
+    await office.change_password()
+    assert (await office.run_go(","), office.rejected) == (0, 2 + len(MODULES))
+    office.password = "old"
+    assert await office.run_go(",") == len(MODULES)
+
+
+@only_netrc
+async def test_missing_modules_that_get_a_401_leave_nothing_to_go(office):
+    await office.command()
+    office.denied = {"example.com/m0": 401, "example.com/m11": 401}
+    for _ in range(4):
+        assert await office.run_go() == len(MODULES) - 2
+    assert not office.paused
+
+
+@each_login
+async def test_pause_ends_when_go_has_downloaded_a_file_by_itself(office):
+    await office.change_password()
+    office.password = "old"
+    assert await office.run_go() == 0
+    assert office.paused
+    office.add_to_module_cache(MODULES[0])
+    assert not office.paused
+    assert await office.run_go() == len(MODULES)
+    assert await office.background() == ALL_SERVED
+
+
+@only_netrc
+async def test_files_from_elsewhere_end_the_pause_only_once(office):
+    await office.change_password()
+    for module in MODULES:
+        await office.run_go()
+        office.add_to_module_cache(module)
+    assert (office.rejected, len(office.paused)) == (4, 1)
+
+
+@pytest.mark.slow
+@pytest.mark.posix("scripts with a #! line")
+@pytest.mark.parametrize("office", ["GOAUTH"], indirect=True)
+@pytest.mark.parametrize(("token", "rejected"), [("'same'", 3), ("uuid.uuid4()", 4)])
+async def test_goauth_program_whose_tokens_are_rejected_is_left_to_go(office, token, rejected):
+    office.user.program("login", f"import uuid; say('{office.url}', {token})")
+    office.user.goauth = office.user.environ["GOAUTH"] = "login"
+    for _ in range(4):
+        assert await office.run_go() == 0
+    assert office.rejected == rejected
 
 
 @pytest.mark.slow
