@@ -315,7 +315,7 @@ def _rejected_logins(report: StatusReport) -> Iterator[Finding]:
     for login in report["health"].get("rejected_logins", []) if "health" in report else []:
         text = f"{login['host']} rejected your login, so background downloads are paused"
         fix = fixes.get(login["source"], "update the login in your netrc file or GOAUTH")
-        yield failed("login", text, f"{fix}; if it is correct, download any module with `go` to resume")
+        yield failed("login", text, f"{fix}; if it is correct, run `{suggest('get MODULE@latest')}` to resume")
 
 
 def _upstream(report: StatusReport) -> Iterator[Finding]:
