@@ -244,8 +244,8 @@ class LeakWatch:
     def _tap_bucket(self, monkeypatch):
         open_store = Bucket._store
 
-        def open_tapped(bucket, upload_timeout):
-            store, secrets = open_store(bucket, upload_timeout), _sender.get()
+        def open_tapped(bucket, upload_timeout, retries):
+            store, secrets = open_store(bucket, upload_timeout, retries), _sender.get()
             if not secrets:
                 return store
             return _TappedStore(store, lambda key: self._inspect(secrets, paths_in_url(key), "the bucket"))

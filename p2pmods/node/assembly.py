@@ -77,7 +77,7 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
     if context.config.bucket is not None:
         from p2pmods.node.builders.bucket import BucketBuilder
 
-        bucket = BucketBuilder(context.config.bucket, context, core)
+        bucket = BucketBuilder(context.config.bucket, context, core, upstream.proxy.web_logins)
     sumdb = build_sumdb(context, core, upstream, None if bucket is None else bucket.log_copy)
     # Two more: eviction spares what replication has copied, and a manifest must match the files just fetched.
     ingest: IngestParts = build_ingest(

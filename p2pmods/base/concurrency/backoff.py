@@ -88,10 +88,10 @@ class Retry:
         else:
             self.failed(problem)
 
-    def failed(self, reason: str) -> float:
-        """Record a failed attempt, and return the seconds to wait before the next one."""
+    def failed(self, reason: str, backoff: Backoff | None = None) -> float:
+        """Record a failed attempt, and return the seconds until the next one, by `backoff` if that is given."""
         self.failures += 1
-        delay = self._backoff.delay(self.failures)
+        delay = (backoff or self._backoff).delay(self.failures)
         self._due_at = trio.current_time() + delay
         self._log.failed(reason, retry_in_s=delay)
         return delay

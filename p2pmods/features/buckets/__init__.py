@@ -5,7 +5,7 @@ The bucket is untrusted, so callers verify whatever they read. Start with `layou
 
 - `client.py` reads and writes objects, and is the only module that imports the optional `obstore` package.
   `reader.py` adds the circuit breaker for reads that a build waits for. `tls_relay.py` serves unusual certificates
-  and SOCKS proxies, and `proxy_variables.py` translates the web proxy settings.
+  and SOCKS proxies, `proxy_variables.py` translates the web proxy settings, and `web_login.py` guards their password.
 - `public_modules.py` and `private_modules.py` are sources of files, and `checksum_log.py` of checksum records.
   `recovery.py` gets back what the node has evicted or lost.
 - `writer.py` uploads the cached files, with `file_uploader.py` and `checksum_uploader.py`.

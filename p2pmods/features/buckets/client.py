@@ -25,15 +25,18 @@ from p2pmods.features.buckets.layout import ALIASES_KEY, alias_key
 from p2pmods.features.buckets.limits import BucketLimits
 from p2pmods.features.buckets.proxy_variables import proxy_overrides
 from p2pmods.features.buckets.tls_relay import TlsRelay
+from p2pmods.features.buckets.web_login import WebLogin, WebLoginRejected
 from p2pmods.sources.upstream.limits import MAX_ZIP
 from p2pmods.sources.upstream.net.tls import cert_locations, client_context
 from p2pmods.sources.upstream.sink import NULL_LISTENER, BytesSink
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+    from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 
+    from obstore import ObjectMeta
     from obstore.store import ClientConfig, ObjectStore, RetryConfig
 
+    from p2pmods.sources.upstream.proxy.web_proxy_logins import WebProxyLogins
     from p2pmods.sources.upstream.sink import Sink, TransferListener
 
 BUCKET: Final = "bucket"  # the bucket's name as a source, in errors and reports
@@ -57,6 +60,8 @@ _STATUS: Final = re.compile(r"status code: (\d{3})")
 _ERROR_CODE: Final = re.compile(r"<Code>(\w{1,60})</Code>", re.ASCII)
 _OS_ERROR: Final = re.compile(r'Os \{\s+code: -?\d+,\s+kind: \w+,\s+message: "([^"]+)"')
 _MISSING_BUCKET_CODES: Final = ("NoSuchBucket", "ContainerNotFound")
+_EXPIRED_TOKEN_CODES: Final = ("ExpiredToken", "InvalidToken", "TokenRefreshRequired")  # S3 sends them with a 400.
+_PROXY_REJECTION: Final = "ProxyAuthRequired"  # the cause of an error after a 407 for CONNECT
 _NETWORK_CAUSES: Final = {
     "TimedOut": "timed out",
     "dns error": "cannot resolve the host name",
@@ -104,7 +109,8 @@ class Bucket:
     Methods raise NotFound for a missing object, Refused if the credentials are wrong or lack a permission, and
     Unavailable for any other failure. The errors contain no secrets.
 
-    `may_send` is asked about the key of each request, in the worker thread that is about to send it.
+    `may_send` is asked about the key of each request, in the worker thread that is about to send it. With
+    `web_logins`, background work stops sending a password that the web proxy has rejected.
     """
 
     def __init__(
@@ -114,6 +120,7 @@ class Bucket:
         *,
         may_send: Callable[[str], bool],
         may_create: bool = False,
+        web_logins: WebProxyLogins | None = None,
     ) -> None:
         try:
             from obstore.store import from_url
@@ -133,9 +140,10 @@ class Bucket:
         self._may_create = may_create
         self._endpoint = _endpoint(url)
         self._relay = TlsRelay(self._endpoint)
+        self._web_login = WebLogin(BUCKET, url, self._endpoint, web_logins)
         self._has_aliases = url.startswith("s3:")
         self._lacks_aliases = self._has_aliases  # until `add_missing_aliases` has succeeded
-        self._stores: dict[tuple[float, str], ObjectStore] = {}  # by upload timeout and proxy
+        self._stores: dict[tuple[float, str, int], ObjectStore] = {}  # by upload timeout, proxy and retries
         self._stores_lock = threading.Lock()
         self._read_limiter = trio.CapacityLimiter(limits.max_reads)
         self._write_limiter = trio.CapacityLimiter(limits.max_writes)
@@ -166,7 +174,7 @@ class Bucket:
         received = len(chunk)
         while chunk and received < size:
             sink.write(chunk)
-            chunk = await self._read(None, lambda _: _next_batch(chunks), timeout)
+            chunk = await self._call(None, lambda _: _next_batch(chunks), timeout or self.limits.read_timeout)
             received += len(chunk)
         if received != size:
             raise Unavailable(BUCKET, f"received {received} of the {size} bytes of {printable(key)}")
@@ -184,9 +192,11 @@ class Bucket:
 
     async def pages(self, prefix: str = "", *, timeout: float = 0.0) -> AsyncIterator[list[ObjectInfo]]:
         """Yield the objects under `prefix`, which is a whole number of path elements, in pages and in any order."""
-        stream = await self._read(prefix, lambda store: store.list(prefix or None, chunk_size=_PAGE_SIZE), timeout)
-        while page := await self._read(prefix, lambda _: next(stream, ()), timeout):
+        start = partial(_start_listing, prefix)
+        stream, page = await self._read(prefix, start, timeout)
+        while page:
             yield [ObjectInfo(found["path"], found["size"]) for found in page]
+            page = await self._call(prefix, lambda _: next(stream, ()), timeout or self.limits.read_timeout)
 
     async def put(self, key: str, content: bytes | IO[bytes], size: int = 0) -> None:
         """Create or replace an object atomically. `content` may be a file of `size` bytes, which is sent in parts."""
@@ -218,24 +228,33 @@ class Bucket:
         return [alias_key(key), key] if self._has_aliases and "+" in key else [key]
 
     async def _read(self, reveals: str | None, call: Callable[[ObjectStore], T], timeout: float = 0.0) -> T:
-        return await self._call(reveals, call, timeout or self.limits.read_timeout, upload_timeout=0.0)
+        async with self._web_login.turn():
+            return await self._call(reveals, call, timeout or self.limits.read_timeout)
 
     async def _write(self, reveals: str | None, call: Callable[[ObjectStore], object], size: int = 0) -> None:
         units, timeout = 1 + size // _WRITE_UNIT, self.limits.write_timeout
         request_units = 1 if units == 1 else _PARALLEL_PARTS * _PART_SIZE // _WRITE_UNIT
-        await self._call(reveals, call, timeout * units, upload_timeout=timeout * request_units)
+        async with self._web_login.turn():
+            await self._call(reveals, call, timeout * units, upload_timeout=timeout * request_units)
 
     async def _call(
-        self, reveals: str | None, call: Callable[[ObjectStore], T], timeout: float, *, upload_timeout: float
+        self, reveals: str | None, call: Callable[[ObjectStore], T], timeout: float, *, upload_timeout: float = 0.0
     ) -> T:
         """Run `call`, which sends the key `reveals`. That is None if the bucket itself has supplied the object."""
+        retries = self.limits.retries if self._web_login.allows_retries else 0
+        rejected_logins = self._relay.rejected_logins
+
+        def check_relay_login() -> None:
+            if self._relay.rejected_logins > rejected_logins:
+                raise WebLoginRejected(BUCKET) from None
 
         def run() -> T:
             if reveals is not None and not self._may_send(reveals):
                 raise KeyWithheld(BUCKET, "not used for private modules, or on behalf of guests")
             try:
-                return call(self._store(upload_timeout))
+                return call(self._store(upload_timeout, retries))
             except BaseException as error:  # A panic in Rust is not an Exception.
+                check_relay_login()
                 raise _translate(error) from None
 
         limiter = self._write_limiter if upload_timeout else self._read_limiter
@@ -244,17 +263,18 @@ class Bucket:
                 return await trio.to_thread.run_sync(run, abandon_on_cancel=True, limiter=limiter)
             except _NeedsRelay:
                 if not self._endpoint.startswith("https:") or not await self._relay.start():
+                    check_relay_login()
                     raise
             return await trio.to_thread.run_sync(run, abandon_on_cancel=True, limiter=limiter)
         raise Unavailable(BUCKET, f"no response within {timeout:g} s")
 
-    def _store(self, upload_timeout: float) -> ObjectStore:
+    def _store(self, upload_timeout: float, retries: int) -> ObjectStore:
         """Return the store for uploads, or for reads if `upload_timeout` is 0. Its first use loads the certificates.
 
         The two differ because the stall timeout would also count the time that an upload takes to send.
         """
         with self._stores_lock:
-            key = upload_timeout, self._relay.proxy_url
+            key = upload_timeout, self._relay.proxy_url, retries
             if key not in self._stores:
                 # This variable would override the relay's endpoint, and `obstore` has no option that matches it.
                 overrides = {_S3_ENDPOINT: None} if key[1] else proxy_overrides(os.environ, self._endpoint)
@@ -263,7 +283,7 @@ class Bucket:
                     self._stores[key] = self._from_url(self.url, **options)
             return self._stores[key]
 
-    def _options(self, upload_timeout: float, relay_url: str) -> dict[str, Any]:
+    def _options(self, upload_timeout: float, relay_url: str, retries: int) -> dict[str, Any]:
         if self.url.startswith("file:"):
             return {"mkdir": bool(upload_timeout) or self._may_create}
         limits, config = self.limits, {}
@@ -281,7 +301,7 @@ class Bucket:
             client["root_certificate"] = "".join(map(ssl.DER_cert_to_PEM_cert, roots))
         if relay_url or self._endpoint.startswith("http://"):
             client["allow_http"] = True
-        retry: RetryConfig = {"max_retries": limits.retries, "retry_timeout": timedelta(seconds=limits.stall_timeout)}
+        retry: RetryConfig = {"max_retries": retries, "retry_timeout": timedelta(seconds=limits.stall_timeout)}
         return {"client_options": client, "retry_config": retry, **config}
 
 
@@ -302,6 +322,12 @@ def _environment(overrides: Mapping[str, str | None]) -> Iterator[None]:
         yield
     finally:
         apply(earlier)
+
+
+def _start_listing(prefix: str, store: ObjectStore) -> tuple[Iterator[Sequence[ObjectMeta]], Sequence[ObjectMeta]]:
+    """Return the pages of a listing after the first, and the first."""
+    pages = store.list(prefix or None, chunk_size=_PAGE_SIZE)
+    return pages, next(pages, ())
 
 
 def _next_batch(chunks: Iterator[bytes]) -> bytes:
@@ -359,12 +385,15 @@ def _translate(error: BaseException) -> SourceError:
         return Unavailable(BUCKET, "the bucket does not exist", advice="create it, or correct the `bucket` setting")
     if isinstance(error, FileNotFoundError):
         return NotFound(BUCKET, "not found")
+    if _PROXY_REJECTION in text or (status and int(status[1]) == HTTPStatus.PROXY_AUTHENTICATION_REQUIRED):
+        return WebLoginRejected(BUCKET)
     if status:
         reason = f"HTTP {status[1]}{f' ({code[1]})' if code else ''}"
         if code and code[1] == "AccessDenied":
             advice = "allow the credentials to list the bucket and to access its objects"
             return NoPermission(BUCKET, f"access denied: {reason}", advice=advice)
-        if int(status[1]) in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
+        is_expired = code is not None and code[1] in _EXPIRED_TOKEN_CODES
+        if is_expired or int(status[1]) in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
             return Refused(BUCKET, f"access denied: {reason}", advice="check the credentials and their permissions")
         return Unavailable(BUCKET, reason)
     if not isinstance(error, Exception):

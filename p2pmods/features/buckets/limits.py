@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
 
 from p2pmods.base.concurrency.backoff import Backoff
+
+# An access key locks no account, and a server must soon notice rotated credentials or a repaired policy.
+DENIAL_BACKOFF: Final = Backoff(1.0, 300.0)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,6 +29,7 @@ class BucketLimits:
     proof_timeout: float = 5.0  # For a file's checksum record, before the upstream is tried, which needs none.
     miss_ttl: float = 30.0  # How long a version counts as missing, unless no other source has it.
     probe_interval: Backoff = Backoff(0.5, 10.0)  # While the bucket is slow or failing.  # noqa: RUF009
+    denial_backoff: Backoff = DENIAL_BACKOFF  # For probes and background reads while the bucket denies access.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,6 +41,7 @@ class UploadLimits:
     marks_interval: float = 10.0  # Between checks for versions to delete, which send no request.
     skipped_interval: float = 3600.0  # Between checks of whether the skipped versions may be uploaded now.
     backoff: Backoff = Backoff(1.0, 60.0)  # Short, because the queued files may have no other copy.  # noqa: RUF009
+    denial_backoff: Backoff = DENIAL_BACKOFF  # Replaces it while the bucket denies access, and nothing is uploaded.
     drain_timeout: float = 3.0  # For the uploads that are still queued when the node stops.
     page_size: int = 128  # Versions read from the queue at a time.
     max_failures: int = 8  # After this many in one pass, the bucket itself is assumed to be the problem.

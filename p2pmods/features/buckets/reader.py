@@ -6,6 +6,8 @@ background find out when the bucket works again.
 
 A *last resort* read is for a caller that has no source left. It ignores the breaker and waits for a slow bucket. It
 fails at once only if an earlier one has timed out, so an unreachable bucket delays an offline build only once.
+
+While the bucket denies access, probes and background reads back off to one every few minutes.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ import trio
 
 from p2pmods.base.concurrency.backoff import FailureLog
 from p2pmods.base.concurrency.request_context import current_context, is_command_offline
-from p2pmods.base.concurrency.waiting_clients import has_waiting_client
+from p2pmods.base.concurrency.waiting_clients import has_waiting_client, has_waiting_command
 from p2pmods.base.errors import MalformedData, NotFound, Refused, SourceError, Unavailable, printable
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.features.buckets.client import BUCKET, KeyWithheld, NoPermission, TooLarge
@@ -57,6 +59,8 @@ class BucketReader:
         self._is_unreachable = False  # whether a last-resort read or a probe has timed out
         self._retried_at = -math.inf  # the start of the latest last-resort read that failed
         self._is_confirming = False
+        self._denied_reads = 0  # background reads since the bucket began to deny access
+        self._next_read_at = -math.inf  # of background work, while it does
         self._probes = 0  # probes since the bucket was last stable
         self._recovered_at = -math.inf
         self._misses: BoundedDict[ModuleVersion, float] = BoundedDict(MAX_MISSES)
@@ -85,6 +89,7 @@ class BucketReader:
             self.reject(key, error.reason)
             raise
         self.denial, self._readable_key = None, key
+        self._denied_reads, self._next_read_at = 0, -math.inf
         if not is_last_resort:  # A probe is not enough to announce a recovery, because it downloads nothing.
             self._outage_log.succeeded(bucket=self.bucket.url)
 
@@ -151,7 +156,8 @@ class BucketReader:
             self._probes = 0
         while self.problem is not None:
             self._probes += 1
-            await trio.sleep(backoff.delay(self._probes))
+            is_denied = isinstance(self.problem, Refused)
+            await trio.sleep((self._limits.denial_backoff if is_denied else backoff).delay(self._probes))
             if await self._is_responsive():
                 self.problem, self._recovered_at = None, trio.current_time()
 
@@ -166,6 +172,7 @@ class BucketReader:
         is_retry = is_last_resort and has_waiting_client() and self._retried_at < current_context().started_at
         if self.problem is not None and not (is_patient or is_retry):
             raise Unavailable(BUCKET, self.problem.reason, advice=self.problem.advice)
+        self._space_out_denied_reads()
         try:
             yield self._limits.read_timeout if is_patient else self._limits.fail_fast_timeout
         except (NotFound, TooLarge, KeyWithheld):
@@ -182,6 +189,17 @@ class BucketReader:
                 self._retried_at = started
             self._failed(error, started if is_last_resort else math.inf)
             raise
+
+    def _space_out_denied_reads(self) -> None:
+        """Raise Unavailable for a read that serves no command, if the bucket denies access and no retry is due."""
+        denial = self.problem or self.denial
+        is_for_command = has_waiting_command() or current_context().started_at < math.inf
+        if not isinstance(denial, Refused) or is_for_command:
+            return
+        if trio.current_time() < self._next_read_at:
+            raise Unavailable(BUCKET, denial.reason, advice=denial.advice)
+        self._denied_reads += 1
+        self._next_read_at = trio.current_time() + self._limits.denial_backoff.delay(self._denied_reads)
 
     async def _confirm_denial(self, denial: NoPermission) -> None:
         """Tell a missing permission from a missing object, by requesting objects that should exist."""

@@ -20,7 +20,7 @@ from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.errors import SourceError
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.net.connect_watchdog import ConnectWatchdog
-from p2pmods.sources.upstream.net.streams import ConnectFailed, TcpStream
+from p2pmods.sources.upstream.net.streams import ConnectFailed, ProxyLoginRejected, TcpStream
 from p2pmods.sources.upstream.proxy.pool import ConnectionPool
 from p2pmods.sources.upstream.proxy.url import parse_request_url
 
@@ -41,6 +41,7 @@ class TlsRelay:
     def __init__(self, endpoint: str) -> None:
         self.plain_endpoint = endpoint.replace("https", "http", 1)
         self.proxy_url = ""
+        self.rejected_logins = 0  # how often the web proxy has rejected its password
         self._endpoint = endpoint
         self._pool = ConnectionPool(os.environ, idle_timeout=0)
 
@@ -59,7 +60,11 @@ class TlsRelay:
         watchdog = ConnectWatchdog(
             HostReachability(), url.authority, unresponsive_timeout=CONNECT_TIMEOUT, connect_timeout=CONNECT_TIMEOUT
         )
-        return await self._pool.open_stream(url, watchdog)
+        try:
+            return await self._pool.open_stream(url, watchdog)
+        except ProxyLoginRejected:
+            self.rejected_logins += 1
+            raise
 
     async def _serve(self, listener: trio.socket.SocketType) -> None:
         with listener:

@@ -24,7 +24,7 @@ import trio
 from p2pmods.base.concurrency.backoff import Retry
 from p2pmods.base.concurrency.supervision import error_boundary, internal_error_message
 from p2pmods.base.concurrency.ticks import next_tick
-from p2pmods.base.errors import SourceError, StoreError, SumdbError
+from p2pmods.base.errors import Refused, SourceError, StoreError, SumdbError
 from p2pmods.base.problems import Problem
 from p2pmods.config.policy.marks import MarkState
 from p2pmods.config.settings.network_policy import NetworkPolicy, Purpose
@@ -89,6 +89,7 @@ class BucketWriter:
         self._queued: int | None = None
         self._errors = 0
         self._failures = 0  # in the current pass
+        self._is_denied = False  # whether the latest failure was a refusal by the bucket
         self._skipped_due_at = 0.0  # when to look at the skipped versions again, on the trio clock
         self._rules: Rules | None = None  # the rules under which they were skipped
         self._problem: str | None = None
@@ -191,13 +192,15 @@ class BucketWriter:
     async def _run_passes(self) -> None:
         while True:
             self._changed, self._is_resting, self._failures = trio.Event(), False, 0
-            unwanted = self._unwanted()
+            unwanted, uploaded = self._unwanted(), self._files.uploaded_files
             try:
                 await self._run_pass()
             except _FAILURES as error:
                 self._record_failure(error)
             if self._failures:
-                await trio.sleep(self._retry.failed(str(self._problem)))
+                is_locked_out = self._is_denied and self._files.uploaded_files == uploaded
+                backoff = self._limits.denial_backoff if is_locked_out else None
+                await trio.sleep(self._retry.failed(str(self._problem), backoff))
                 continue
             self._record_success()
             self._is_resting = True
@@ -331,6 +334,7 @@ class BucketWriter:
         self._errors += 1
         self._failures += 1
         self._problem = str(error)
+        self._is_denied = isinstance(error, Refused) and error.source == BUCKET
         if isinstance(error, SourceError):
             reason = error.reason if error.source == BUCKET else f"{error.source}: {error.reason}"
             advice = _PERMISSION_ADVICE if isinstance(error, NoPermission) else error.advice

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from p2pmods.proxy.fetch.upstream_block_check import UpstreamBlockCheck
     from p2pmods.proxy.sharing.manifest_signer import ManifestSigner
     from p2pmods.sources.sumdb_client.interface import SumdbClient
+    from p2pmods.sources.upstream.proxy.web_proxy_logins import WebProxyLogins
 
 log = structlog.get_logger()
 
@@ -33,11 +34,13 @@ log = structlog.get_logger()
 class BucketBuilder:
     """Opens the bucket at `url`, which sends a first request in the background. Raises UserError."""
 
-    def __init__(self, url: str, context: NodeContext, core: CoreParts) -> None:
+    def __init__(self, url: str, context: NodeContext, core: CoreParts, web_logins: WebProxyLogins) -> None:
         self._context, self._core = context, core
         config = context.config
         may_send = partial(may_send_key, core.privacy, allows_private=config.bucket_private)
-        bucket = Bucket(url, context.limits.bucket, may_send=may_send, may_create=config.writes_to_bucket)
+        bucket = Bucket(
+            url, context.limits.bucket, may_send=may_send, may_create=config.writes_to_bucket, web_logins=web_logins
+        )
         self.reader = BucketReader(bucket, context.background)
         self.report = partial(bucket_report, self.reader, is_private=config.bucket_private)
         self.log_copy = None

@@ -24,6 +24,9 @@ class FakeS3(ThreadingHTTPServer):
         self.objects: dict[str, bytes] = {}
         self.hosts: set[str] = set()
         self.pause = 0.0
+        self.missing = 404, b"<Code>NoSuchKey</Code>"  # the response for a missing object
+        self.requests: list[str] = []  # their methods
+        self.denials: dict[str, tuple[int, str]] = {}  # the status and the error code, by method
         if tls is not None:
             self.socket = tls.wrap_socket(self.socket, server_side=True, do_handshake_on_connect=False)
 
@@ -56,7 +59,10 @@ class _Handler(BaseHTTPRequestHandler):
         while missing := int(self.headers.get("Content-Length", 0)) - len(content):
             content += self.rfile.read(min(missing, PIECE_SIZE))
             time.sleep(self.server.pause)
-        if self.command == "PUT":
+        self.server.requests.append(self.command)
+        if denial := self.server.denials.get(self.command):
+            status, body = denial[0], f"<Error><Code>{denial[1]}</Code></Error>".encode()
+        elif self.command == "PUT":
             objects[key] = content
         elif self.command == "DELETE":
             objects.pop(key, None)
@@ -67,7 +73,7 @@ class _Handler(BaseHTTPRequestHandler):
         elif not key:
             body = self._listing(dict(parse_qsl(query)).get("prefix", ""))
         else:
-            status, body = (200, objects[key]) if key in objects else (404, b"<Code>NoSuchKey</Code>")
+            status, body = (200, objects[key]) if key in objects else self.server.missing
         self._send(status, body)
 
     do_HEAD = do_PUT = do_POST = do_DELETE = do_GET  # noqa: N815

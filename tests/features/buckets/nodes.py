@@ -12,7 +12,8 @@ from tests.world import WIDGET, Client, World
 
 GADGET = ModuleVersion("example.org/Acme/gadget", "v1.1.0")
 NEWER = replace(WIDGET, version="v1.2.0")
-QUICK = UploadLimits(batch_delay=0.01, backoff=Backoff(0.02, 0.02), recheck_interval=0.1)
+BRIEFLY = Backoff(0.02, 0.02)
+QUICK = UploadLimits(batch_delay=0.01, backoff=BRIEFLY, denial_backoff=BRIEFLY, recheck_interval=0.1)
 SECRET = ModuleVersion("corp.example/secret", "v1.0.0")
 
 

@@ -113,7 +113,7 @@ class LoginGuard:
         state = None if login is None else self._states.get(login)
         if login is None or state is None:
             return False
-        if state.trusts_files and any(map(os.path.exists, state.watched_files)):
+        if state.trusts_files and any(map(os.path.lexists, state.watched_files)):
             self._forget_rejections(login, state)
             state.is_doubted, state.trusts_files = True, False  # The file may have come from another proxy.
         return self._rejections(state) >= MAX_REJECTIONS
@@ -121,7 +121,7 @@ class LoginGuard:
     def watch_file(self, login: Login, file: Path) -> None:
         """Record that `go` is about to download `file` with `login`, which works again if the file appears."""
         state = self._state(login)
-        if not os.path.exists(file):
+        if not os.path.lexists(file):
             state.watched_files = [*state.watched_files, file][-MAX_WATCHED_FILES:]
 
     async def is_probably_stale(self, login: Login) -> bool:
@@ -230,8 +230,8 @@ class LoginGuard:
     def record_renewal(self, login: Login, former: Login, *, is_repeated: bool) -> None:
         """Record that a request was rejected with `former` and then with `login`.
 
-        GOAUTH may give a new token each time, so that token must not start with a clean record. For `is_repeated`, see
-        `check_rejection`.
+        GOAUTH may give a new token each time, so that token must not start with a clean record. For `is_repeated`,
+        see `check_rejection`.
         """
         state, former_state = self._state(login), self._state(former)
         if self.is_paused(former):
