@@ -15,6 +15,7 @@ from p2pmods.base.concurrency.waiting_clients import (
     record_personal_failure,
 )
 from p2pmods.sources.upstream.errors import Abandoned, LeftToGo, UpstreamFailed, UpstreamRefused
+from p2pmods.sources.upstream.limits import ResourceKind
 from p2pmods.sources.upstream.proxy.client_env import current_client_env, is_repeated_by_go
 from p2pmods.sources.upstream.proxy.goauth import GoAuth, Headers, find_credentials, url_prefix_for
 from p2pmods.sources.upstream.proxy.proxy_logins import login_of
@@ -104,6 +105,8 @@ class RequestCredentials:
         """
         command = current_client_env()
         if self._logins is None or command is None or not has_waiting_command():
+            return
+        if request.kind is ResourceKind.SUMDB:  # `go` keeps to the first proxy that supports the database.
             return
         logins = filter(None, (login_of(request.url), web_login_of(web_proxy)))
         stale = [login for login in logins if await self._logins.is_probably_stale(login)]
