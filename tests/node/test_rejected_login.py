@@ -17,6 +17,7 @@ from tests.builds.projects.samples import QUICK, add_project
 from tests.builds.replication.replicas import has
 from tests.go_commands import go, project
 from tests.polling import wait_until
+from tests.proxy.fetch.dated_versions import ago, set_info_time
 from tests.world import WIDGET
 
 UPSTREAM = "http://proxy.example"
@@ -100,4 +101,24 @@ async def test_go_logs_in_by_itself_during_the_pause_and_its_download_ends_it(wo
         proxy.password = "old"
         await run_go(f"get {WIDGET.path}@latest")
         assert newer.version in (directory / "go.mod").read_text()
+        assert not await rejected_logins(node)
+
+
+@pytest.mark.go
+@pytest.mark.slow
+async def test_cooldown_still_applies_when_a_paused_login_works_again(world, proxy):
+    directory = project(world, [WIDGET])
+    newer = world.publish(replace(WIDGET, version="v1.1.0"))
+    set_info_time(world, newer.version, ago(days=1))
+    async with proxy.node(cooldown="7d") as node:
+        run_go = partial(go, node, directory, GOPROXY=f"{node.node.url}|{UPSTREAM}", **proxy.environ)
+        await run_go(f"mod download {WIDGET}")
+        await node.wait_proven()
+        proxy.password = "new"
+        await run_go(f"mod download {MODULES[0]}", check=False)
+        assert await rejected_logins(node)
+
+        proxy.password = "old"
+        await run_go(f"get {WIDGET.path}@latest")
+        assert newer.version not in (directory / "go.mod").read_text()
         assert not await rejected_logins(node)

@@ -65,6 +65,7 @@ def build_upstream(context: NodeContext, core: CoreParts) -> UpstreamParts:
         environ=environ,
         goauth=partial(core.go_settings.get, "GOAUTH"),
         logins=LoginGuard(logins),
+        has_cooldown=lambda: context.rules.cooldown()[0] > 0,
         public_peers=core.swarms.may_serve_strangers,
     )
     # Built even if the node finds no `go` command, because the environment of a `p2pmods run` may have one.

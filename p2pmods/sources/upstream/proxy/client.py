@@ -116,6 +116,7 @@ class ProxyClient:
         goauth: Callable[[], str] = str,
         netrc: Mapping[str, Headers] | None = None,
         logins: LoginGuard | None = None,
+        has_cooldown: Callable[[], bool] = lambda: False,
         public_peers: Callable[[], bool] = lambda: False,
         random_fraction: Callable[[], float] = random.random,
         clock: Callable[[], float] = time.time,
@@ -140,7 +141,7 @@ class ProxyClient:
         self._uses_go_mirror = True  # whether the latest request for a module went there
         self.host_checker = HostChecker(self._pool, reachability, self.limits)
         self._goauth = GoAuth(environ, goauth, netrc=netrc)
-        self._credentials = RequestCredentials(self._goauth, self.host_checker, logins)
+        self._credentials = RequestCredentials(self._goauth, self.host_checker, logins, has_cooldown)
         self._anonymity = AnonymityRules(self._pool, self._goauth, public_peers=public_peers)
         self._random = random_fraction
         self._clock = clock

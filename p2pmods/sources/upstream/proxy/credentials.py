@@ -34,10 +34,13 @@ if TYPE_CHECKING:
 class RequestCredentials:
     """Chooses between the node's credentials, which are in `goauth`, and those of a command."""
 
-    def __init__(self, goauth: GoAuth, host_checker: HostChecker, logins: LoginGuard | None) -> None:
+    def __init__(
+        self, goauth: GoAuth, host_checker: HostChecker, logins: LoginGuard | None, has_cooldown: Callable[[], bool]
+    ) -> None:
         self._goauth = goauth
         self._host_checker = host_checker
         self._logins = logins
+        self._has_cooldown = has_cooldown
 
     def goauth_for(self, url: RequestUrl, client_env: ClientEnvironment | None) -> GoAuth:
         """Return the credentials of `client_env`, of the command if the node's were rejected, or else the node's."""
@@ -107,6 +110,9 @@ class RequestCredentials:
         if self._logins is None or command is None or not has_waiting_command():
             return
         if request.kind is ResourceKind.SUMDB:  # `go` keeps to the first proxy that supports the database.
+            return
+        chooses_version = request.kind is ResourceKind.LIST or request.path.endswith("/@latest")
+        if chooses_version and self._has_cooldown():  # If the login works again, `go` would see the newest versions.
             return
         logins = filter(None, (login_of(request.url), web_login_of(web_proxy)))
         stale = [login for login in logins if await self._logins.is_probably_stale(login)]
