@@ -67,13 +67,22 @@ def _check(data: Path, directory: Path, *, all_projects: bool) -> list[GitHostRe
     return host_reports(paths, os.environ)
 
 
-def find_down_hosts(data: Path, paths: Iterable[str], environ: Mapping[str, str]) -> dict[str, HostState]:
-    """Return the hosts in the module `paths` that are down, including those that fail only after the login."""
-    from p2pmods.sources.upstream.vcs.host_check import check_hosts  # This is slow to load.
+def find_doubtful_hosts(data: Path, paths: Iterable[str], environ: Mapping[str, str]) -> dict[str, HostState]:
+    """Return the hosts in the module `paths` that are down, including those that fail only after the login.
+
+    A host whose password was held back may be one of them. It is included, because the node can find out with the
+    command's own login, unless the user may have to type that.
+    """
+    from p2pmods.sources.upstream.vcs.host_check import PASSWORD_HELD_BACK, check_hosts  # This is slow to load.
     from p2pmods.sources.upstream.vcs.logins import RejectedLogins
 
     states = check_hosts(paths, environ, git_hosts.HOST_TIMEOUT, RejectedLogins(data))
-    return {host: found for host, found in states.items() if found.state == "down"}
+    may_prompt = environ.get("GIT_TERMINAL_PROMPT", "").lower() not in ("", "0", "false", "no", "off")
+    return {
+        host: found
+        for host, found in states.items()
+        if found.state == "down" or (found == PASSWORD_HELD_BACK and not may_prompt)
+    }
 
 
 def _project_paths(directory: Path) -> list[str]:

@@ -1,8 +1,8 @@
 """Decide how a command under `p2pmods run` gets private modules, and explain a failure to get them.
 
 `go` normally gets the private modules that no team shares from Git, because it resolves some queries differently
-through a proxy. It uses the node's copies if its module cache lacks a file that the node has, or if the Git host is
-down. GONOPROXY=none does that, but is safe only for a command that starts no other program. Any other command gets
+through a proxy. It uses the node's copies if its module cache lacks a file that the node has, or if the Git host may
+be down. GONOPROXY=none does that, but is safe only for a command that starts no other program. Any other command gets
 the project's files through Go's module cache, and the rest through the wrapper; see `run_wrapper.py`.
 """
 
@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from p2pmods.cli.client.sessions import ProxySession
     from p2pmods.go.gocmd.arguments import GoCommand
     from p2pmods.go.gocmd.project import Project
+    from p2pmods.sources.upstream.vcs.anonymous import HostState
 
 _COMMANDS_THAT_RUN_PROGRAMS: Final = frozenset({"run", "test", "tool", "generate"})
 _FLAGS_THAT_RUN_PROGRAMS: Final = frozenset({"toolexec", "vettool", "fixtool"})
@@ -94,12 +95,12 @@ class PrivateRoute:
         if is_routed:
             # The check also keeps the node from waiting for a host that hangs.
             may_check = self._is_workstation and not is_offline and bool(self._direct)
-            is_outage = may_check and self._may_query() and bool(self._down_hosts)
+            is_outage = may_check and self._may_query() and bool(self._doubtful_hosts)
             return program, {"GONOPROXY": "none", **(self._guard() if is_outage else {})}
         is_go_only = go is not None and starts_no_program(go)
         if is_go_only and self._locate(self._missing_listed()):
             return program, {"GONOPROXY": "none"}
-        if not (self._is_workstation and self._may_need_git() and self._down_hosts):
+        if not (self._is_workstation and self._may_need_git() and self._doubtful_hosts):
             return program, {}
         if is_go_only and go is not None and _FLAGS_THAT_RUN_PROGRAMS.isdisjoint(go.flags):
             return program, {"GONOPROXY": "none"}
@@ -180,22 +181,26 @@ class PrivateRoute:
         known = [] if self._node_report is None else self._node_report["patterns"]
         return Patterns(",".join(filter(None, [self._direct.text, *known])))
 
-    @cached_property
+    @property
     def _down_hosts(self) -> list[str]:
-        """The Git hosts of the command that are down. Finding out takes one request to each."""
+        return [host for host, found in self._doubtful_hosts.items() if found.state == "down"]
+
+    @cached_property
+    def _doubtful_hosts(self) -> dict[str, HostState]:
+        """The Git hosts of the command that may be down. Finding out takes one request to each."""
         paths = self._private_targets()
         if self._project is not None:
             paths += [module.path for module, _ in self._project.sums.modules if self._patterns.matches(module.path)]
         if not (paths := paths or self._cached_paths()):
-            return []
-        from p2pmods.cli.go.git_outage import find_down_hosts
+            return {}
+        from p2pmods.cli.go.git_outage import find_doubtful_hosts
 
         with waiting("checking the Git host"):
-            hosts = find_down_hosts(self._data, paths, self._environ)
+            hosts = find_doubtful_hosts(self._data, paths, self._environ)
         if silent := [host for host, found in hosts.items() if found.is_silent]:
             with suppress(UserError):  # The session has ended, or the node is an older one.
                 self._session.node.post(f"silent-hosts/{self._session.token}", {"hosts": silent})
-        return list(hosts)
+        return hosts
 
     def _private_targets(self) -> list[str]:
         targets = () if self._go is None else self._go.targets

@@ -18,7 +18,7 @@ import math
 import os
 import re
 import shlex
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, Literal
 
 import trio
@@ -75,14 +75,18 @@ _PLAIN_OUTAGE: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class HostState:
-    """What a request has shown. `is_silent` means that an anonymous one has had no answer in time."""
+    """What a request has shown. `is_silent` means that the host has not answered in time.
+
+    `login` says how Git logs in, if an anonymous request has shown that.
+    """
 
     state: Literal["up", "down", "rejected", "unknown"]
     reason: str = ""
     is_silent: bool = False
+    login: Literal["password", "openssh", "other program"] | None = None
 
 
-_OTHER_PROGRAM: Final = HostState("unknown", "Git reaches it through another program")
+_OTHER_PROGRAM: Final = HostState("unknown", "Git reaches it through another program", login="other program")
 
 
 class AnonymousClient:
@@ -134,7 +138,9 @@ class AnonymousClient:
         if _PLAIN_URL.match(target):
             return await self._request_with_git(target, environ)
         if _SSH_URL.match(target):
-            return await self._greet_ssh_server(environ)
+            if (command := await self.openssh_command(environ)) is None:
+                return replace(_OTHER_PROGRAM, reason="your SSH command may log in")
+            return replace(await self._greet_ssh_server(command, environ), login="openssh")
         return _OTHER_PROGRAM
 
     def git_environment(self, url: str | None) -> dict[str, str]:
@@ -173,12 +179,11 @@ class AnonymousClient:
         if done.status == 0:
             return HostState("up")
         failure = classify_error(done.stderr.decode("utf-8", "replace"), str(self._scratch), environ=environ)
+        if isinstance(failure, AccessDenied) and not is_proxy_refusal(failure):
+            return HostState("up", login="password")
         return self._judge(failure, lacks_login=lacks_login)
 
-    async def _greet_ssh_server(self, environ: Mapping[str, str]) -> HostState:
-        command = await self.openssh_command(environ)
-        if command is None:
-            return HostState("unknown", "your SSH command may log in")
+    async def _greet_ssh_server(self, command: str, environ: Mapping[str, str]) -> HostState:
         # With -G, SSH prints the options for Git's arguments instead of connecting.
         env = {
             **environ,

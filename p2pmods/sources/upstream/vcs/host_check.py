@@ -2,12 +2,18 @@
 
 A check is anonymous unless it is for `p2pmods run`, which must also notice a host that fails only after the login.
 Nobody has asked for that login, so it is read-only, and leaves out the SSH keys that need a touch. It may take long,
-as when a password manager waits for approval. Only an anonymous request can therefore show that a host is silent.
+as when a password manager waits for approval. So a host is silent only if it ignores an anonymous request, unless
+its route allows none:
+
+| Git reaches the host through      | It is silent if                                                        |
+| OpenSSH with a jump host or proxy | its greeting is overdue, and no login to a jump host is in progress    |
+| another program                   | the request runs out of time, because nothing shows what it waits for  |
 """
 
 from __future__ import annotations
 
 import math
+import re
 import tempfile
 from dataclasses import dataclass, replace
 from functools import partial
@@ -36,9 +42,14 @@ if TYPE_CHECKING:
 MAX_HOSTS: Final = 8
 LOGIN_HEAD_START: Final = 1.0  # seconds within which a healthy host needs no anonymous request as well
 LOGIN_TIMEOUT_FACTOR: Final = 3  # A request with a login may take this many times as long as an anonymous one.
+GREETING_TIMEOUT_FACTOR: Final = 2  # the same for an SSH server's greeting, which may follow a login to a jump host
 # Every release since OpenSSH 7.5 accepts these. The newer name of the last one is PubkeyAcceptedAlgorithms.
 _UNATTENDED_OPTIONS: Final = "-o BatchMode=yes -o ControlMaster=no -o 'PubkeyAcceptedKeyTypes=-*sk-*'"
 _SLOW_LOGIN: Final = HostState("unknown", "the login takes too long")
+PASSWORD_HELD_BACK: Final = HostState("unknown", "it has recently rejected the login", login="password")
+_SSH_TRACE_LINE: Final = re.compile(
+    r"^(debug[0-9]: |OpenSSH_|Authenticated to |Transferred: |Bytes per |Killed by signal ).*\n", re.MULTILINE
+)
 
 
 def check_hosts(
@@ -64,10 +75,11 @@ def check_hosts(
         try:
             with tempfile.TemporaryDirectory(prefix="p2pmods-hosts-", ignore_cleanup_errors=True) as scratch:
                 client = AnonymousClient(go, environ, Path(scratch), timeout, logs_in_to_proxy=may_log_in)
-                one = _HostCheck(tried[host], client, go, Path(scratch), timeout * LOGIN_TIMEOUT_FACTOR)
-                states[host] = await (one.with_login() if may_log_in else one.anonymously())
-                if logins is not None and states[host].state == "rejected":
-                    logins.record(host, one.logins_sent)
+                one = _HostCheck(tried[host], client, go, Path(scratch), timeout)
+                if logins is None:
+                    states[host] = await one.anonymously()
+                else:
+                    states[host] = await (one.with_login(logins) if may_log_in else one.during_pause(logins))
         except (OSError, LimitExceeded) as error:
             states[host] = HostState("unknown", describe_error(error))
 
@@ -88,14 +100,35 @@ class _HostCheck:
     client: AnonymousClient
     go: Path
     scratch: Path
-    login_timeout: float
+    timeout: float
     logins_sent: int = 1
 
     async def anonymously(self) -> HostState:
         found = await self.client.find_repository(self.path)
         return found if isinstance(found, HostState) else await _try_each(found, self.client.request)
 
-    async def with_login(self) -> HostState:
+    async def during_pause(self, logins: RejectedLogins) -> HostState:
+        """SSH sends no password here, and its keys are usually rejected only because the agent is locked."""
+        found = await self.anonymously()
+        if found.state == "down":
+            return found
+        if found.login == "openssh" and not logins.is_paused(self._host, can_lock_account=False):
+            found = await self.with_login(logins)
+            if found.state == "up":
+                logins.forget(self._host)
+        return PASSWORD_HELD_BACK if found.login == "password" else found
+
+    async def with_login(self, logins: RejectedLogins) -> HostState:
+        found = await self._race_login_and_silence()
+        if found.state == "rejected":
+            logins.record(self._host, self.logins_sent)
+        return found
+
+    @property
+    def _host(self) -> str:
+        return self.path.partition("/")[0]
+
+    async def _race_login_and_silence(self) -> HostState:
         found = await self.client.find_repository(self.path)
         if isinstance(found, HostState) and found.state in ("down", "rejected"):
             return found
@@ -110,13 +143,16 @@ class _HostCheck:
             return anonymous
 
         log_in = partial(_try_each, urls, self._log_in_with_git) if urls else self._log_in_with_go
-        with trio.move_on_after(self.login_timeout):
+        with trio.move_on_after(self.timeout * LOGIN_TIMEOUT_FACTOR):
             return await race([Attempt(log_in, LOGIN_HEAD_START), Attempt(wait_for_silence)])
+        if anonymous.login == "other program":
+            return HostState("down", "timed out", is_silent=True)
         return replace(anonymous, state="down") if anonymous.is_silent or anonymous.state == "down" else _SLOW_LOGIN
 
     async def _log_in_with_git(self, url: str) -> HostState:
         """Send the login once. `go` would send it up to five times."""
-        env = with_read_only_logins(await self._unattended(self.client.git_environment(url)))
+        watch = f"-v -o ConnectTimeout={math.ceil(self.timeout * GREETING_TIMEOUT_FACTOR)}"
+        env = with_read_only_logins(await self._unattended(self.client.git_environment(url), watch))
         done = await run_bounded(
             ["git", "ls-remote", "origin", "HEAD"],
             cwd=self.scratch,
@@ -127,7 +163,10 @@ class _HostCheck:
         )
         if done.status == 0:
             return HostState("up")
-        failure = classify_error(done.stderr.decode("utf-8", "replace"), str(self.scratch), environ=env)
+        output = done.stderr.decode("utf-8", "replace")
+        if "timed out during banner exchange" in output:
+            return _judge_missing_greeting(output)
+        failure = classify_error(_SSH_TRACE_LINE.sub("", output), str(self.scratch), environ=env)
         if isinstance(failure, UpstreamNotFound):  # GitLab names a repository in a subgroup only after a login.
             return await self._log_in_with_go()
         return _judge(failure)
@@ -138,10 +177,12 @@ class _HostCheck:
         failure = await list_tags(self.go, self.path, environ, self.scratch, timeout=math.inf)
         return HostState("up") if failure is None else _judge(failure)
 
-    async def _unattended(self, environ: dict[str, str]) -> dict[str, str]:
+    async def _unattended(self, environ: dict[str, str], *options: str) -> dict[str, str]:
         """Return `environ` with options for OpenSSH. Another program may not know them, so it is left as it is."""
         command = await self.client.openssh_command(environ)
-        return environ if command is None else environ | {"GIT_SSH_COMMAND": f"{command} {_UNATTENDED_OPTIONS}"}
+        if command is None:
+            return environ
+        return environ | {"GIT_SSH_COMMAND": " ".join([command, _UNATTENDED_OPTIONS, *options])}
 
 
 async def _try_each(urls: list[str], request: Callable[[str], Awaitable[HostState]]) -> HostState:
@@ -152,6 +193,12 @@ async def _try_each(urls: list[str], request: Callable[[str], Awaitable[HostStat
         if results[-1].state == "up":
             return results[-1]
     return min(results, key=lambda result: (result.state != "rejected", result.state == "down", not result.is_silent))
+
+
+def _judge_missing_greeting(trace: str) -> HostState:
+    """`trace` is the output of `ssh -v`, which passes that flag on to the SSH for each jump host."""
+    is_logging_in = trace.count("Remote protocol version") > trace.count("Authenticated to ")
+    return _SLOW_LOGIN if is_logging_in else HostState("down", "its SSH server does not answer", is_silent=True)
 
 
 def _judge(failure: UpstreamFailed) -> HostState:

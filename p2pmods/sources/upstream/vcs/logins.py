@@ -54,12 +54,13 @@ class RejectedLogins:
         self._file = data / DeclaredFile.GIT_HOSTS.file_name
         self._clock = clock
 
-    def is_paused(self, host: str) -> bool:
-        """Return whether `host` must not get such a login now."""
+    def is_paused(self, host: str, *, can_lock_account: bool = True) -> bool:
+        """Return whether `host` must not get such a login now. A harmless one always has the shortest pause."""
         times = self._read().get(host)
         if not times:
             return False
-        return abs(self._clock() - times[-1]) < PAUSES[len(times) - 1]
+        pause = PAUSES[len(times) - 1] if can_lock_account else PAUSES[0]
+        return abs(self._clock() - times[-1]) < pause
 
     def record(self, host: str, count: int = 1) -> None:
         """Record that `host` has just rejected `count` of them."""
@@ -68,7 +69,7 @@ class RejectedLogins:
         self._write({**rejections, host: earlier + [self._clock()] * count})
 
     def forget(self, host: str) -> None:
-        """End the pause, because `host` has accepted the login of a command."""
+        """End the pause, because `host` has accepted a login."""
         rejections = self._read()
         if rejections.pop(host, None):
             self._write(rejections)

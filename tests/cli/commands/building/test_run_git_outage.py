@@ -17,10 +17,11 @@ import trio
 
 from p2pmods.cli.commands.building.run_wrapper import GoWrapper
 from p2pmods.node.control import git_hosts
+from p2pmods.sources.upstream.vcs.logins import RejectedLogins
 from p2pmods.store.datadir.fs import remove_tree
 from simulations.virtual.git_repos import GitHost, git
 from tests.scripts import require_git
-from tests.sources.upstream.vcs.failing_hosts import LoginHost
+from tests.sources.upstream.vcs.failing_hosts import LoginHost, saved_login
 
 pytestmark = [pytest.mark.slow, pytest.mark.go, pytest.mark.posix("shell scripts")]
 
@@ -285,6 +286,26 @@ async def test_a_rejected_login_is_not_repeated_by_the_next_run(ada):
     after_first = ada.count_connections()
     assert (await ada.script("true")).status == 0
     assert ada.count_connections() == after_first
+
+
+async def test_after_rejected_logins_the_commands_own_login_decides(ada):
+    RejectedLogins(ada.sandbox.data).record("github.com", 3)
+    remove_tree(ada.module_cache)
+    with LoginHost() as host:
+        saved_login(ada.sandbox.home, host)
+        env = host.route() | {"GIT_CONFIG_GLOBAL": str(ada.sandbox.home / ".gitconfig")}
+        assert (await ada.script("true", **env)).status == 0
+        typed = await ada.script("command -v go", GIT_TERMINAL_PROMPT="1", **env)
+        assert (typed.out.strip(), host.logins) == (shutil.which("go"), [])
+
+        host.after_login = 401
+        rejected = await ada.run(f"go get {LIB}@latest", **env)
+        assert (rejected.status, "is down" in rejected.err) == (1, False), rejected.err
+
+        host.after_login = 503
+        result = await ada.script(f"go get {LIB}@latest", **env)
+        assert result.status == 0, result.err
+        assert f"{LIB} v1.1.0" in (ada.project / "go.mod").read_text()
 
 
 async def test_without_the_wrapper_builds_work_and_the_hint_for_a_tool_does(ada, monkeypatch):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import shutil
 import socket
 import subprocess
@@ -12,7 +13,7 @@ import pytest
 
 from p2pmods.sources.upstream.vcs import host_check
 from p2pmods.sources.upstream.vcs.anonymous import is_openssh
-from p2pmods.sources.upstream.vcs.host_check import MAX_HOSTS, check_hosts
+from p2pmods.sources.upstream.vcs.host_check import MAX_HOSTS, PASSWORD_HELD_BACK, check_hosts
 from p2pmods.sources.upstream.vcs.logins import RejectedLogins
 from tests.sources.upstream.vcs.failing_hosts import LoginHost, saved_login, ssh_that_says
 from tests.sources.upstream.vcs.metered_host import LIB, MODULES, MeteredHost
@@ -189,7 +190,8 @@ def test_time_in_or_after_a_login_is_not_silence(user, home, host, logins, monke
 def test_after_a_rejection_an_outage_is_still_found_without_the_login(user, home, host, logins):
     (home / ".netrc").write_text("default login ada password old\n")
     host.after_login = 401
-    assert [check(user | host.route(), logins).state for _ in range(2)] == ["rejected", "up"]
+    assert check(user | host.route(), logins).state == "rejected"
+    assert check(user | host.route(), logins) == PASSWORD_HELD_BACK
     host.anonymous = 503
     assert check(user | host.route(), logins).state == "down"
     assert len(host.logins) == 1
@@ -210,6 +212,51 @@ def test_after_a_rejection_an_outage_is_still_found_without_the_login(user, home
 def test_one_ssh_login_decides_for_all_modules_of_a_host(user, tmp_path, logins, message, expected):
     assert check(user | ssh_that_says(tmp_path, message), logins, MODULES).state == expected
     assert (tmp_path / "attempts").read_text() == "\n"
+
+
+@needs_ssh
+def test_rejected_ssh_keys_pause_the_login_only_briefly(user, home, tmp_path):
+    environ = with_ssh_config(user, f"ProxyCommand sh -c 'echo >> {home}/attempts'")
+    RejectedLogins(tmp_path, lambda: 0).record("github.com", 3)
+    assert check(environ, RejectedLogins(tmp_path, lambda: 10)).state == "unknown"
+    assert not (home / "attempts").exists()
+    assert check(environ, RejectedLogins(tmp_path, lambda: 100)).state == "down"
+
+
+def test_an_accepted_ssh_key_ends_the_pause(user, tmp_path):
+    ssh = tmp_path / "ssh"
+    ssh.write_text('#!/bin/sh\n[ "$1" = -G ] && exit\nfor command; do :; done\nexec sh -c "$command"\n')
+    ssh.chmod(0o700)
+    RejectedLogins(tmp_path, lambda: 0).record("github.com", 3)
+    logins = RejectedLogins(tmp_path, lambda: 100)
+    assert check(user | {"GIT_SSH_COMMAND": str(ssh)}, logins).state == "up"
+    assert not logins.is_paused("github.com")
+
+
+@needs_ssh
+@pytest.mark.parametrize(
+    ("jump_host", "expected"),
+    [
+        ("", "down"),
+        ("debug1: Remote protocol version 2.0", "unknown"),
+        ("debug1: Remote protocol version 2.0\\nAuthenticated to bastion", "down"),
+    ],
+    ids=["silent", "logging-in", "logged-in"],
+)
+def test_a_host_behind_a_jump_host_is_silent_unless_that_login_is_slow(
+    user, home, logins, monkeypatch, jump_host, expected
+):
+    monkeypatch.setattr(host_check, "GREETING_TIMEOUT_FACTOR", 2 / 600)
+    (home / "jump").write_text(f"printf {shlex.quote(jump_host)}'\\n' >&2; exec cat 3>&1 >/dev/null")
+    found = check(with_ssh_config(user, f"ProxyCommand sh {home}/jump"), logins)
+    assert (found.state, found.is_silent) == (expected, expected == "down")
+
+
+def test_another_ssh_program_that_never_ends_counts_as_silence(user, logins, monkeypatch):
+    monkeypatch.setattr(host_check, "LOGIN_HEAD_START", 0)
+    monkeypatch.setattr(host_check, "LOGIN_TIMEOUT_FACTOR", 3 / 600)
+    found = check(user | {"GIT_SSH_COMMAND": "sh -c 'exec tail -f /dev/null'"}, logins)
+    assert (found.state, found.is_silent) == ("down", True)
 
 
 def test_a_missing_repository_is_no_outage(user, logins):
