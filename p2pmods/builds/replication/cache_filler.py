@@ -36,7 +36,7 @@ from p2pmods.base.concurrency.supervision import call_soon, open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import P2pmodsError, StoreError, describe_error
 from p2pmods.builds.projects.change_detector import ChangeDetector
-from p2pmods.builds.projects.go_cache.added_files import AdditionWriter, is_claimed, new_addition
+from p2pmods.builds.projects.go_cache.added_files import is_claimed, new_addition
 from p2pmods.builds.projects.go_cache.cache_writer import CacheBeingCleaned, CacheWriter, read_chunks
 from p2pmods.builds.projects.go_cache.clone_hints import CloneHints
 from p2pmods.builds.sessions.client_process import is_cleaning_module_cache
@@ -342,8 +342,9 @@ class CacheFiller:
     def _write(self, gap: _Gap, key: FileKey, path: Path) -> None:
         if gap.record.was_cleaned():
             raise CacheBeingCleaned
-        writer = AdditionWriter(gap.cache, is_cleaning_module_cache, may_create=False)
-        if not writer.add_as(gap.record.added.get(key), key, read_chunks(path), gap.files.get(key)):
+        writer = CacheWriter(gap.cache, is_cleaning_module_cache, may_create=False)
+        addition = gap.record.added.get(key)  # Without one, the file stays for good.
+        if not writer.add(key, read_chunks(path), gap.files.get(key), modified=addition.modified if addition else None):
             return
         gap.record.files.add(str(key))
         self._store.on_read.notify([key])

@@ -19,7 +19,7 @@ import pytest
 import trio
 
 from p2pmods.builds.projects import change_detector
-from p2pmods.builds.projects.go_cache.added_files import AdditionWriter
+from p2pmods.builds.projects.go_cache.cache_writer import CacheWriter
 from p2pmods.builds.projects.go_cache.direct_files import GoRoute
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.builds.replication import cache_filler, cache_listings
@@ -206,14 +206,14 @@ async def test_a_version_that_is_not_only_a_spare_copy_stays(laptop, use):
 
 async def test_the_files_with_which_go_has_won_a_race_stay(laptop, monkeypatch):
     await laptop.start(LIB)
-    publish = AdditionWriter._publish
+    publish = CacheWriter._publish
 
-    def lose(writer, staged, target):
+    def lose(writer, staged, target, modified):
         if target.suffix == ".mod":
             target.write_text(f"module {LIB.path}\n")
-        publish(writer, staged, target)
+        publish(writer, staged, target, modified)
 
-    monkeypatch.setattr(AdditionWriter, "_publish", lose)
+    monkeypatch.setattr(CacheWriter, "_publish", lose)
     await laptop.add()
     laptop.require()
     await laptop.wait_for({".mod"})
@@ -373,13 +373,13 @@ async def test_a_running_command_delays_the_removal_only_until_it_ends(laptop, m
 
 async def test_a_crash_just_after_a_file_has_appeared_loses_no_record(laptop, monkeypatch):
     await laptop.start(LIB)
-    publish, saved = AdditionWriter._publish, []
+    publish, saved = CacheWriter._publish, []
 
-    def record(writer, staged, target):
-        publish(writer, staged, target)
+    def record(writer, staged, target, modified):
+        publish(writer, staged, target, modified)
         saved.append(laptop.history.read_bytes())
 
-    monkeypatch.setattr(AdditionWriter, "_publish", record)
+    monkeypatch.setattr(CacheWriter, "_publish", record)
     await laptop.add()
     await laptop.stop()
     laptop.history.write_bytes(saved[0])

@@ -12,17 +12,17 @@ from __future__ import annotations
 import os
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from p2pmods.base.system.files import modified_at, read_regular, unlink
-from p2pmods.builds.projects.go_cache.cache_writer import CacheWriter
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.protocol.replication.needs import Need
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Mapping
     from pathlib import Path
 
+    from p2pmods.builds.projects.go_cache.cache_writer import CacheWriter
     from p2pmods.go.gomod.module import ModuleVersion
     from p2pmods.store.module_cache import ModuleCache
 
@@ -54,23 +54,6 @@ def additions_to_json(additions: Mapping[FileKey, Addition]) -> dict[str, Additi
 def parse_additions(saved: Any) -> dict[FileKey, Addition]:
     """Decode `additions_to_json`. Raises the errors that `read_json` takes for damage."""
     return {Need(name).key: Addition(str(h1), int(at), int(lock)) for name, (h1, at, lock) in saved.items()}
-
-
-class AdditionWriter(CacheWriter):
-    """A writer that gives its files, including a zip's `.ziphash`, the time that has been recorded for them."""
-
-    _addition: Addition | None = None
-
-    def add_as(self, addition: Addition | None, key: FileKey, content: Iterable[bytes], h1: str | None) -> bool:
-        """Like `add`. Without an `addition`, the file stays for good."""
-        self._addition = addition
-        return self.add(key, content, h1)
-
-    def _publish(self, staged: BinaryIO, target: Path) -> None:
-        if self._addition is not None:
-            with suppress(OSError):  # On such a file system, the file stays for good.
-                os.utime(staged.name, ns=(time.time_ns(), self._addition.modified))
-        super()._publish(staged, target)
 
 
 def claim(cache: ModuleCache, writer: CacheWriter, module: ModuleVersion) -> None:

@@ -65,8 +65,11 @@ class CacheWriter:
         self._safe_until = -math.inf
         self._front = Front()
 
-    def add(self, key: FileKey, content: Iterable[bytes], h1: str | None) -> bool:
-        """Add a module file, or return False if its hash is not `h1`. Also raises MalformedData or ZipRefused."""
+    def add(self, key: FileKey, content: Iterable[bytes], h1: str | None, *, modified: int | None = None) -> bool:
+        """Add a module file, or return False if its hash is not `h1`. Also raises MalformedData or ZipRefused.
+
+        The file and a zip's `.ziphash` get the modification time `modified`, in nanoseconds.
+        """
         target = self._cache.download / key.url_path
         with self._staged(target, content) as staged:
             actual = check_file(key, staged.tell(), staged.fileno()).h1
@@ -74,8 +77,8 @@ class CacheWriter:
                 return False
             # A `.ziphash` would make `go` trust a leftover directory. Without one, `go` unpacks the zip again.
             if key.kind is FileKind.ZIP and actual and not self._cache.unpacked(key.module).exists():
-                self.add_bytes(f"{key.url_path}hash", actual.encode())
-            self._publish(staged, target)
+                self.add_at(target.with_suffix(".ziphash"), actual.encode(), modified=modified)
+            self._publish(staged, target, modified)
         _sync_names(target.parent)
         return True
 
@@ -83,13 +86,13 @@ class CacheWriter:
         """Add the file `name` below `cache/download`, without checking it."""
         self.add_at(self._cache.download / name, content)
 
-    def add_at(self, target: Path, content: bytes, *, mode: int | None = None) -> None:
+    def add_at(self, target: Path, content: bytes, *, mode: int | None = None, modified: int | None = None) -> None:
         """Like `add_bytes`, for any path inside the cache. A `mode` overrides the umask."""
         if not target.exists():
             with self._staged(target, [content]) as staged:
                 if mode is not None and sys.platform != "win32":
                     os.fchmod(staged.fileno(), mode)
-                self._publish(staged, target)
+                self._publish(staged, target, modified)
 
     def prepare_change(self, directory: Path) -> None:
         """Raise an error unless `directory` may be changed now. This may wait for a fraction of a second."""
@@ -130,7 +133,10 @@ class CacheWriter:
     def _record_change(self, directory: Path) -> None:
         _deletion_watch(self._cache.directory).record_own_change(directory)
 
-    def _publish(self, staged: BinaryIO, target: Path) -> None:
+    def _publish(self, staged: BinaryIO, target: Path, modified: int | None) -> None:
+        if modified is not None:
+            with suppress(OSError):  # Some file systems cannot set the time.
+                os.utime(staged.name, ns=(time.time_ns(), modified))
         self._require_no_clean()
         if isinstance(staged.name, int):
             with suppress(FileExistsError):
