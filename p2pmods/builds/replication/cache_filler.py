@@ -26,11 +26,12 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import structlog
 import trio
 
+from p2pmods.base.concurrency.backoff import Backoff
 from p2pmods.base.concurrency.race import Attempt, race
 from p2pmods.base.concurrency.supervision import call_soon, open_tasks
 from p2pmods.base.concurrency.ticks import next_tick
@@ -70,6 +71,9 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
 
 log = structlog.get_logger()
+
+# Any `go clean` on the machine interrupts a round, and most take only a moment.
+CLEAN_BACKOFF: Final = Backoff(0.25)
 
 
 class _Gap(NamedTuple):
@@ -188,8 +192,10 @@ class CacheFiller:
 
     async def _do_rounds(self, history: CacheHistory, tasks: Tasks) -> None:
         state: object = None
+        interruptions = 0  # in a row
         while True:
-            await self._wait_for_change(state)
+            with trio.move_on_after(CLEAN_BACKOFF.delay(interruptions) if interruptions else math.inf):
+                await self._wait_for_change(state)
             self._is_due = trio.Event()
             self._private_changes_seen = self._private_changes
             state = self._state()
@@ -197,8 +203,11 @@ class CacheFiller:
                 await self._do_round(history, tasks)
                 if await self._observer.have_caches_changed():  # The new go.mod files may require more versions.
                     await self._do_round(history, tasks)
-            except (OSError, StoreError, CacheBeingCleaned):
+            except (OSError, StoreError, CacheBeingCleaned) as error:
                 state = None  # The next turn tries again.
+                interruptions = interruptions + 1 if isinstance(error, CacheBeingCleaned) else 0
+            else:
+                interruptions = 0
 
     async def _wait_for_change(self, state: object) -> None:
         """Wait for a reason to do a round.
@@ -344,7 +353,8 @@ class CacheFiller:
             raise CacheBeingCleaned
         writer = CacheWriter(gap.cache, is_cleaning_module_cache, may_create=False)
         addition = gap.record.added.get(key)  # Without one, the file stays for good.
-        if not writer.add(key, read_chunks(path), gap.files.get(key), modified=addition.modified if addition else None):
+        modified = addition.modified if addition else None
+        if not writer.add(key, read_chunks(path), gap.files.get(key), modified=modified):
             return
         gap.record.files.add(str(key))
         self._store.on_read.notify([key])
@@ -354,9 +364,9 @@ class CacheFiller:
     def _add_hints(self, history: CacheHistory, caches: Iterable[CacheNeeds], has_used_git: bool) -> None:
         """Make Git's errors say what to do, for every private module that the node may have. Blocks."""
         open_writer = partial(CacheWriter, is_cleaning=is_cleaning_module_cache, may_create=False)
-        self._hints.upgrade(open_writer)
         if has_used_git:  # That command may have created the cache again.
             self._hints.forget_stubs()
+        self._hints.upgrade(open_writer)
         for wanted in caches:
             if not wanted.uses_git():
                 continue

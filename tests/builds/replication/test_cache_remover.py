@@ -73,6 +73,7 @@ class Laptop:
 
         monkeypatch.setattr(CacheFiller, "_do_round", count)
         monkeypatch.setattr(cache_filler, "is_cleaning_module_cache", lambda: False)  # Other tests clean too.
+        monkeypatch.setattr(CacheUsers, "is_in_use", lambda *_: False)  # They also run `go` in sandboxes.
 
     async def start(self, *modules):
         self.cache.download.mkdir(parents=True)

@@ -13,6 +13,7 @@ import trio
 
 from p2pmods.builds.projects import change_detector
 from p2pmods.builds.projects.limits import ProjectLimits
+from p2pmods.builds.replication import cache_filler
 from p2pmods.builds.replication.cache_filler import CacheFiller
 from p2pmods.config.state.git_hint_file import FILE_NAME as HINT_FILE
 from p2pmods.go.gomod.module import ModuleVersion
@@ -100,6 +101,15 @@ async def test_a_new_project_gets_its_versions_at_once(world, cluster, cache):
     with bob.node.foreground:
         await add_project(world, bob, LIB, name="new", mode=via_git(cache))
         await wait_until(lambda: LIB in zips(cache))
+
+
+async def test_a_clean_elsewhere_delays_a_version_only_while_it_runs(world, cluster, cache, monkeypatch):
+    _, clone = await start_team(world, cluster, cache, lambda: {"feature": project_files(world, LIB)})
+    answers = [True] * 4  # These outlast the rounds that the switch itself causes.
+    monkeypatch.setattr(cache_filler, "is_cleaning_module_cache", lambda: bool(answers) and answers.pop())
+    await run_git(clone, "switch", "feature")
+    await wait_until(lambda: LIB in zips(cache))
+    assert not answers
 
 
 async def test_a_paused_node_copies_nothing(world, cluster, cache, monkeypatch, plans):
