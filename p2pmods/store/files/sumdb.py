@@ -45,6 +45,7 @@ from p2pmods.go.sumdb.records import MAX_LOOKUP, lookup_path
 from p2pmods.go.sumdb.tiles import FULL, Tile
 from p2pmods.go.sumdb.tlog import HASH_SIZE, TreeHead, open_head
 from p2pmods.store.datadir import fs
+from p2pmods.store.datadir.fs import make_directories
 from p2pmods.store.free_space import is_low_on_space
 
 if TYPE_CHECKING:
@@ -409,8 +410,9 @@ class SumdbFiles(SumdbDirectory):
         return None
 
     def _replace(self, path: Path, data: bytes, *, is_replaceable: bool) -> None:
-        self._temporary.mkdir(parents=True, exist_ok=True, mode=0o700)
-        path.parent.mkdir(parents=True, exist_ok=True)
+        for directory in (self._temporary, path.parent):
+            if not directory.is_dir():  # A data directory that the user has deleted is not created again.
+                make_directories(self._data, directory, is_synced=False)
         write_atomic(path, data, scratch=self._temporary, is_replaceable=is_replaceable)
 
 

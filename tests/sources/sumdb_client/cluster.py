@@ -55,6 +55,7 @@ class Cluster:
         private: str = "",
     ) -> AsyncIterator[CachingSumdbClient]:
         """Run a node of the cluster for the duration of the block, with its state in `data`."""
+        data.mkdir(parents=True, exist_ok=True)
         async with trio.open_nursery() as nursery:
             self.nodes[node_id] = CachingSumdbClient(
                 key or source.log.verifier_key,

@@ -58,6 +58,7 @@ class Clients:
 async def open_clients(
     data: Path, source: LogSource, *, module_cache: Path | None = None, write_delay: float = 0.0, **overrides: int
 ) -> AsyncIterator[Clients]:
+    data.mkdir(parents=True, exist_ok=True)
     limits = PeerFetchLimits(**overrides)
     upstream: Any = Upstream(source, LogSource(source.log))
     key, alarms = source.log.verifier_key, []

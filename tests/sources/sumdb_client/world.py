@@ -68,6 +68,8 @@ async def open_node(
     limits: SumdbLimits | None = None,
 ) -> AsyncIterator[CachingSumdbClient]:
     """Run a checksum database client for the duration of the block, with its state in `data`."""
+    if not data.exists():
+        data.mkdir(parents=True)
     async with trio.open_nursery() as nursery:
         yield CachingSumdbClient(
             key or source.log.verifier_key,

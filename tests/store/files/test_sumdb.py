@@ -47,7 +47,7 @@ def fail_after(monkeypatch: pytest.MonkeyPatch, number: int, error: BaseExceptio
 
         return call
 
-    for owner, name in ((Path, "open"), (Path, "mkdir"), (Path, "replace"), (os, "fsync")):
+    for owner, name in ((Path, "open"), (os, "mkdir"), (Path, "replace"), (os, "fsync")):
         monkeypatch.setattr(owner, name, wrap(name, getattr(owner, name)))
     return done
 
@@ -119,6 +119,16 @@ def test_unsaved_files_in_memory_are_bounded(tmp_path: Path, monkeypatch: pytest
         files.save_tiles(
             {Tile(0, number, 256): bytes(8192) for number in range(2, sumdb.MAX_UNSAVED_BYTES // 8192 + 1)}
         )
+
+
+def test_a_deleted_data_directory_is_not_created_again(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    files = SumdbFiles(data, LOG.name)
+    files.save_tiles({Tile(0, 0, 256): LOG.tile(Tile(0, 0, 256))})
+    assert not data.exists()
+    data.mkdir()
+    files.save_tiles({Tile(0, 1, 256): LOG.tile(Tile(0, 1, 256))})
+    assert sorted(path.name for path in (files.root / "tile" / "8" / "0").iterdir()) == ["000", "001"]
 
 
 @pytest.mark.slow
