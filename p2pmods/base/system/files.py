@@ -392,15 +392,6 @@ def network_file_system_type(directory: Path, mounts: Path = Path("/proc/self/mo
     return kind if _NETWORK_FILE_SYSTEMS.fullmatch(kind) else None
 
 
-def mount_point(directory: Path, mounts: Path = Path("/proc/self/mountinfo")) -> Path:
-    """Return where the file system of a real, absolute path is mounted. The path need not exist."""
-    points = {point for point, _ in _mount_points(mounts)}  # Only the table shows a bind mount.
-    for path in (directory, *directory.parents):
-        if path in points or os.path.ismount(path):
-            return path
-    return Path(directory.anchor)
-
-
 def _mount_points(mounts: Path) -> Iterator[tuple[Path, str]]:
     """Yield each mount point with its file system type: from the table `mounts` on Linux, else from psutil."""
     try:

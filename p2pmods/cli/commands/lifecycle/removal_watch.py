@@ -31,9 +31,10 @@ from p2pmods.base.concurrency.backoff import Backoff, Retry
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import P2pmodsError, UserError
 from p2pmods.base.system.file_watch import change_stamp
-from p2pmods.base.system.files import fallback_directory, is_private_directory, mount_point
+from p2pmods.base.system.files import fallback_directory, is_private_directory
 from p2pmods.base.system.onefile import standalone_binary
 from p2pmods.builds.projects.go_cache.clone_hints import remove_hints
+from p2pmods.builds.projects.known.deletion import listed_mounts, mount_point
 from p2pmods.cli.installer.go import editor
 from p2pmods.cli.installer.hint_removal import hinted_caches
 from p2pmods.cli.installer.service import lingering
@@ -79,7 +80,7 @@ class WatchedFile:
         self._disk: tuple[Path, os.stat_result] | None = None
         with suppress(OSError):
             self._path.lstat()
-            mount = mount_point(self._path.parent)
+            mount = self._mount_point()
             self._disk = mount, mount.stat()
 
     def is_deleted(self) -> bool:
@@ -97,8 +98,11 @@ class WatchedFile:
             return False
         mount, before = self._disk
         with suppress(OSError):
-            return os.path.samestat(mount.stat(), before) and mount_point(self._path.parent) == mount
+            return os.path.samestat(mount.stat(), before) and self._mount_point() == mount
         return False
+
+    def _mount_point(self) -> Path:
+        return Path(mount_point(str(self._path.parent), listed_mounts()) or self._path.anchor)
 
 
 def _is_at(descriptor: int, path: Path) -> bool:
@@ -145,7 +149,9 @@ class RemovalWatch:
         retry = Retry("restore Go's settings", RESTORE_BACKOFF)
         checks: deque[_Need] = deque([_Need.NOTHING], maxlen=CONFIRMATIONS)
         while True:
-            checks.append(await trio.to_thread.run_sync(self._check, abandon_on_cancel=True))
+            if (stamps := self._record_stamps()) != self._stamps:  # A thread would cost more than this check.
+                await trio.to_thread.run_sync(self._remember, stamps, abandon_on_cancel=True)
+            checks.append(self._check())
             if min(checks) >= _Need.RESTORE_GO and retry.is_due:
                 retry.record(await trio.to_thread.run_sync(self._restore_go))
                 if min(checks) is _Need.EXIT and not retry.failures:
@@ -160,7 +166,6 @@ class RemovalWatch:
         return None
 
     def _check(self) -> _Need:
-        self._remember()
         if not self._is_data_deleted():
             return _Need.NOTHING
         if self._is_program_deleted():
@@ -174,11 +179,11 @@ class RemovalWatch:
     def _is_program_deleted(self) -> bool:
         return any(file.is_deleted() for file in self._program)
 
-    def _remember(self) -> None:
+    def _record_stamps(self) -> object:
+        return [change_stamp(self._data / record.file_name) for record in _RECORDS]
+
+    def _remember(self, stamps: object) -> None:
         """A missing record replaces nothing, because it may be the first file that a deletion has reached."""
-        stamps = [change_stamp(self._data / record.file_name) for record in _RECORDS]
-        if stamps == self._stamps:
-            return
         with suppress(UserError):
             self._caches |= hinted_caches(self._data)
             if any((added := editor.read_added(self._data)).values()):

@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 CHECK_INTERVAL: Final = 5.0  # Seconds, as for the node's periodic work.
-CHECK_LEAD: Final = 0.03  # Seconds by which a check precedes that work.
 MAX_DURATION: Final = 120.0  # Seconds. `go` waits meanwhile.
 _POLL_INTERVAL: Final = 0.05  # seconds
 _DECLARED_NAMES: Final = frozenset(file.top_name for file in DeclaredFile)
@@ -30,15 +29,32 @@ _DECLARED_NAMES: Final = frozenset(file.top_name for file in DeclaredFile)
 
 async def stand_still_during_deletion(data: Path, beat: Callable[[], object]) -> None:
     """Run until canceled. While the event loop is blocked, `beat` tells the watchdog that the node is not frozen."""
-    expected = _names(data)
-    while True:
-        tick = next_tick(CHECK_INTERVAL)
-        await trio.sleep_until(tick - CHECK_LEAD)
-        present = _names(data)
-        was_deleting = bool(expected - present) and _outwait_deletion(data, beat)
+    standstill = _Standstill(data, beat)
+    trio.lowlevel.add_instrument(standstill)
+    try:
+        await trio.sleep_forever()
+    finally:
+        with suppress(KeyError):  # trio removes an instrument that has failed.
+            trio.lowlevel.remove_instrument(standstill)
+
+
+class _Standstill(trio.abc.Instrument):
+    """Checks when the event loop wakes for the periodic work, so it precedes that work and never wakes the node."""
+
+    def __init__(self, data: Path, beat: Callable[[], object]) -> None:
+        self._data = data
+        self._beat = beat
+        self._expected = _names(data)
+        self._due_at = next_tick(CHECK_INTERVAL)
+
+    def after_io_wait(self, timeout: float) -> None:
+        if trio.current_time() < self._due_at:
+            return
+        present = _names(self._data)
+        was_deleting = bool(self._expected - present) and _outwait_deletion(self._data, self._beat)
         if not was_deleting:  # Otherwise the deletion may only have stalled, so the next check looks again.
-            expected = present
-        await trio.sleep_until(tick)
+            self._expected = present
+        self._due_at = next_tick(CHECK_INTERVAL)
 
 
 def _names(data: Path) -> frozenset[str]:

@@ -148,7 +148,7 @@ async def test_the_only_proxy_stays_until_gos_settings_can_be_restored(machine, 
 
 def test_a_file_on_a_lost_disk_is_not_deleted(tmp_path, monkeypatch):
     disk = tmp_path / "disk"
-    monkeypatch.setattr(removal_watch, "mount_point", lambda _directory: disk)
+    monkeypatch.setattr(removal_watch, "listed_mounts", lambda: {"/", str(disk)})
     (disk / "data").mkdir(parents=True)
     (disk / "data" / "lock").touch()
     file = WatchedFile(disk / "data" / "lock")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 from contextlib import suppress
 from itertools import count
@@ -9,6 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 import trio
+import trio.testing
 
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.system import deletion_watch
@@ -36,3 +38,9 @@ async def test_a_file_is_restored_unless_all_are_deleted(tmp_path, monkeypatch, 
     assert data.exists() == first.exists() == (not is_all)
     assert bool(beats) == is_all
     assert len(beats) <= len(others) + 1, "The node goes on as soon as the directory is gone."
+
+
+async def test_an_idle_node_is_not_woken(tmp_path, nursery):
+    nursery.start_soon(standstill.stand_still_during_deletion, tmp_path, list)
+    await trio.testing.wait_all_tasks_blocked()
+    assert trio.lowlevel.current_statistics().seconds_to_next_deadline == math.inf
