@@ -5,6 +5,7 @@ that sends a login takes a `LoginGuard.turn`. One that a command is waiting for 
 rules:
 
 1. Unless the login has just been accepted, one request goes first as a *trial*, and the others wait for its response.
+   A 404 says nothing about the login, so the control request of the next rule is then sent to release the others.
 2. A rejection may be about the file, because some proxies answer 401 for a missing module. So it is followed by a
    *control request* for something that has worked before. If that succeeds, the rejection does not count.
 3. If the control request is rejected too, the login is *paused*: requests with it fail without being sent. If there
@@ -45,6 +46,7 @@ MAX_REJECTIONS: Final = 3
 PAUSE_DURATION: Final = 86400.0  # seconds
 ACCEPTANCE_TTL: Final = 1.0  # seconds after an accepted request for which no trial is needed
 COMMAND_ACCEPTANCE_TTL: Final = 30.0  # the same for a command's prefetches, if the command was running by then
+CONFIRMATION_INTERVAL: Final = 60.0  # seconds until a control request that was of no use follows a 404 again
 CONTROL_TIMEOUT: Final = 10.0  # seconds
 TRIAL_TIMEOUT: Final = 5.0  # seconds until another trial starts, because a proxy may need minutes for one module
 
@@ -91,9 +93,11 @@ class _State:
     accepted_sent_at: float = -math.inf  # when the newest accepted request was sent
     rejected_at: float = -math.inf  # the last answer that was REJECTED or FORBIDDEN
     is_doubted: bool = False  # whether it was REJECTED, and has not been ACCEPTED since
+    unconfirmed_at: float = -math.inf  # when `confirm` last got no acceptance
     trials: list[float] = field(default_factory=list)  # when each trial that is in flight started
     counted_modules: set[str] = field(default_factory=set)  # those that `rejections` are about
     tried_modules: set[str] = field(default_factory=set)  # those of them that are not requested again
+    waiting: int = 0  # the number of requests that wait for their turn
     watched_files: list[Path] = field(default_factory=list)  # those that `go` was left to download
     trusts_files: bool = True  # false if one has appeared, and the login has not been ACCEPTED since
     lock: trio.Lock = field(default_factory=trio.Lock)  # held while the history is read, or a rejection is checked
@@ -170,8 +174,12 @@ class LoginGuard:
                 next_trial_at = _next_trial_at(state)
             if next_trial_at <= trio.current_time():
                 return True
-            with until_command_waits(), trio.move_on_at(next_trial_at):
-                await state.changed.park()
+            state.waiting += 1
+            try:
+                with until_command_waits(), trio.move_on_at(next_trial_at):
+                    await state.changed.park()
+            finally:
+                state.waiting -= 1
         return False
 
     def record(self, login: Login, answer: Answer, *, sent_at: float) -> None:
@@ -192,6 +200,25 @@ class LoginGuard:
         if not self._rejections(state):
             state.not_rejected_at = trio.current_time()
             state.changed.unpark_all()
+
+    async def confirm(self, login: Login, control: Callable[[], Awaitable[Answer]]) -> None:
+        """Send the control request if other requests are waiting for a trial that has got a 404.
+
+        They would otherwise go one by one to a proxy that has only a company's own modules.
+        """
+        state = self._state(login)
+        if has_waiting_command() or not state.trials or state.lock.locked():
+            return
+        has_just_failed = trio.current_time() - state.unconfirmed_at < CONFIRMATION_INTERVAL
+        if has_just_failed or not state.waiting or self._rejections(state):
+            return
+        with until_command_waits():
+            async with self._locked(state):
+                answer = await control()
+                if answer is not Answer.ACCEPTED:
+                    state.unconfirmed_at = trio.current_time()
+                if answer in _DENIALS:  # It counts once, because this rejection too may be about the file.
+                    await self._count(login, state, Answer.UNKNOWN, "", is_forbidden=False)
 
     async def check_rejection(
         self,

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     Send = Callable[[UpstreamRequest], Awaitable[None]]
 
 _REJECTIONS: Final = {401: Answer.REJECTED, 403: Answer.FORBIDDEN}
+_MISSING: Final = (404, 410)
 
 
 def login_of(url: RequestUrl) -> Login | None:
@@ -76,11 +77,15 @@ class ProxyLogins:
         except UpstreamFailed as error:
             login = login_of(request.url)
             is_about_file = isinstance(error, (MalwareNotice, RedirectRefused))
-            if self._guard is None or login is None or request.status not in _REJECTIONS or is_about_file:
+            if self._guard is None or login is None or is_about_file:
+                raise
+            control = partial(self._send_control, request, self._guard.history.served_path(request.url.name))
+            if request.status in _MISSING:
+                await self._guard.confirm(login, control)
+            if request.status not in _REJECTIONS:
                 raise
             if first is not None and first != login:
                 self._guard.record_renewal(login, first, is_repeated=is_repeated_by_go())
-            control = partial(self._send_control, request, self._guard.history.served_path(request.url.name))
             await self._guard.check_rejection(
                 login,
                 control,
@@ -143,7 +148,7 @@ def _answer(request: UpstreamRequest) -> Answer:
         return Answer.UNKNOWN
     if head.status in _REJECTIONS:
         return _REJECTIONS[head.status] if request.redirect_target is None else Answer.UNKNOWN
-    if head.status in (404, 410):
+    if head.status in _MISSING:
         return Answer.NOT_REJECTED
     is_login_page = head.headers.get("content-type", "").lower().startswith("text/html")
     if head.status not in (200, 206) or is_login_page:

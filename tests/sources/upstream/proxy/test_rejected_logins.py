@@ -17,7 +17,7 @@ from p2pmods.base.concurrency.singleflight import Singleflight
 from p2pmods.base.concurrency.waiting_clients import Waiters, as_waiting_client, client_waits
 from p2pmods.base.errors import SourceError
 from p2pmods.go.gomod.patterns import Patterns
-from p2pmods.sources.upstream.errors import AccessDenied, LoginPaused, LoginRejected, Unreachable
+from p2pmods.sources.upstream.errors import AccessDenied, LoginPaused, LoginRejected, Unreachable, UpstreamNotFound
 from p2pmods.sources.upstream.limits import ResourceKind, UpstreamLimits
 from p2pmods.sources.upstream.net import login_history
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
@@ -56,7 +56,7 @@ class Office:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         authority.issue_cert(HOST).configure_cert(context)
         self.server = FakeUpstream(tls=None if kind == "plain HTTP" else context)
-        self.server.fault("/", self._respond)
+        self.server.fault("/", self.respond)
         self.client = self.history = self.web_proxy = self.url = None
 
     def accepts(self, login):
@@ -64,7 +64,7 @@ class Office:
         self.rejected += login is not None and not is_valid
         return is_valid
 
-    async def _respond(self, exchange):
+    async def respond(self, exchange):
         headers = exchange.request.headers
         status = next((status for name, status in self.denied.items() if name in exchange.request.path), 200)
         if self.kind == "plain HTTP" and not self.accepts(headers.get("proxy-authorization")):
@@ -349,6 +349,37 @@ async def test_one_denied_module_causes_no_pause_before_anything_has_worked(offi
         assert bytes not in await office.background(4 * ["example.com/missing"])
     assert not office.paused
     assert await office.background() == ALL_SERVED
+
+
+@only_netrc
+async def test_requests_for_modules_that_the_proxy_lacks_run_in_parallel_too(office):
+    async def wait_for_the_others():
+        if len(office.server.log) > 3:  # the command, the trial and the control request
+            await everyone.wait()
+
+    await office.command()
+    everyone = trio.Event()
+    office.before_response, office.denied = wait_for_the_others, {"example.com/m": 404}
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(office.background, MODULES[:4])
+        while len(office.server.log) < 6:
+            await trio.testing.wait_all_tasks_blocked(0.01)
+        everyone.set()
+    assert [request.path for request in office.server.log].count("/example.com/first/@v/v1.0.0.mod") == 2
+
+
+@only_netrc
+async def test_404_without_a_look_at_the_login_starts_no_burst(office):
+    await office.command()
+    office.password = "newer"
+    office.server.clear_faults()
+    office.server.fault("/example.com/public", faults.status(404))
+    office.server.fault("/", office.respond)
+    public = [f"example.com/public{number}" for number in range(12)]
+    assert await office.background(public) == {UpstreamNotFound: len(public)}
+    assert (office.rejected, office.paused) == (1, [])
+    await office.background(public + MODULES)
+    assert (office.rejected, office.paused) == (3, ["goauth"])
 
 
 @only_netrc
