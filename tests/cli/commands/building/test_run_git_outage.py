@@ -232,6 +232,14 @@ async def test_a_script_may_still_choose_a_corporate_proxy(ada, has_team):
     assert (await ada.script("GOPROXY=http://127.0.0.1:9 GONOPROXY=none go env GONOPROXY")).out == "none\n"
 
 
+async def test_a_running_clean_only_delays_the_files_for_a_script(ada, monkeypatch):
+    answers = iter([True, True])
+    monkeypatch.setattr("p2pmods.cli.modules.get_direct.is_cleaning_module_cache", lambda: next(answers, False))
+    ada.start_outage()
+    result = await ada.script(f"GOPROXY={ada.sandbox.upstream.url} go build .")
+    assert (result.status, list(answers)) == (0, []), result.err
+
+
 async def test_a_teams_script_keeps_the_node_for_a_go_command_outside_path(ada):
     await join_team(ada)
     ada.start_outage()
