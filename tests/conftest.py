@@ -34,6 +34,7 @@ from p2pmods.node.mesh_loader import load_runner
 from p2pmods.proxy.fetch.prefetch import Prefetcher
 from p2pmods.sources.upstream.net import tls
 from p2pmods.sources.upstream.proxy.client import ProxyClient
+from p2pmods.sources.upstream.proxy.client_env import client_env_for
 from p2pmods.sources.upstream.vcs.client import VersionControl
 from tests.clocks import IdleClock
 from tests.homes import create_home, delete_gopath, use_home
@@ -226,14 +227,15 @@ def _hide_network_changes(request: pytest.FixtureRequest, monkeypatch: pytest.Mo
 @pytest.fixture(autouse=True)
 def _check_tags_locally(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the check for moved tags reach only a test's own `GitHost`. Any other host counts as unreachable."""
-    hash_tags = VersionControl.hash_tags
+    list_tags = VersionControl.list_tags
 
-    async def hash_local_tags(vcs: VersionControl, origins: Any, client_env: Any) -> Any:
+    async def list_local_tags(vcs: VersionControl, path: str) -> dict[str, str] | None:
+        client_env = client_env_for(path)
         is_redirected = client_env is not None and client_env.environ.get("GIT_CONFIG_VALUE_0") == "https://"
-        needs_discovery = any(not module.path.startswith("github.com/") for module in origins)
-        return await hash_tags(vcs, origins, client_env) if is_redirected and not needs_discovery else {}
+        needs_discovery = not path.startswith("github.com/")
+        return await list_tags(vcs, path) if is_redirected and not needs_discovery else None
 
-    monkeypatch.setattr(VersionControl, "hash_tags", hash_local_tags)
+    monkeypatch.setattr(VersionControl, "list_tags", list_local_tags)
 
 
 @pytest.fixture(autouse=True)

@@ -156,7 +156,7 @@ class ModuleProxyApi:
         try:
             if not isinstance(route, FileRoute):
                 return await self._listing(route, access, cached_only=cached_only)
-            get = partial(self._get, route.key, access.session, plan, recorded_h1, cached_only=cached_only)
+            get = partial(self._get, route.key, access, plan, recorded_h1, cached_only=cached_only)
             result, pinned = await get()
             await self._add_go_mod(result, access)
             try:
@@ -260,7 +260,7 @@ class ModuleProxyApi:
     async def _get(
         self,
         key: FileKey,
-        session: Session | None,
+        access: Access,
         plan: PrefetchPlan | None,
         recorded_h1: str | None,
         *,
@@ -270,19 +270,29 @@ class ModuleProxyApi:
 
         Raises FetchFailed, also if go.sum lists a different hash.
         """
+        session = access.session
         plan = (plan or self._prefetcher.sessionless_plan()) if session is None else session.prefetch_plan
         if plan is not None and plan.is_started and self._store.low_space_message() is not None:
             plan.stop()  # A prefetched file would be dropped, and then downloaded a second time.
         new_request = partial(FetchRequest, key, is_in_graph=session is not None and session.describes_only_graph)
-        try:
+
+        async def fetch() -> FetchResult:
             if cached_only or plan is None:
                 h1 = session.request_h1(key) if session else None
-                result = await self._fetcher.get(new_request(cached_only=cached_only, h1=h1))
+                return await self._fetcher.get(new_request(cached_only=cached_only, h1=h1))
+            request = new_request(h1=plan.request_h1(key), takes_unchecked_zips=plan.takes_unchecked_zips)
+            with self._prefetcher.requesting(plan, key):
+                result = await self._fetcher.get(request)
+            self._prefetcher.record_delivery(plan, result)
+            return result
+
+        try:
+            if cached_only or access.is_public_only or is_for_guest():
+                result = await fetch()
             else:
-                request = new_request(h1=plan.request_h1(key), takes_unchecked_zips=plan.takes_unchecked_zips)
-                with self._prefetcher.requesting(plan, key):
-                    result = await self._fetcher.get(request)
-                self._prefetcher.record_delivery(plan, result)
+                pins = None if session is None else session.pins
+                has_all_pins = session is not None and session.has_all_pins
+                result = await self._moved_tags.get(key, fetch, pins, has_all_pins=has_all_pins)
         except FetchFailed as failure:
             raise (failure if cached_only else await self._version_lists.explain_missing(key, failure)) from None
         if recorded_h1 not in (None, result.h1):
@@ -315,8 +325,6 @@ class ModuleProxyApi:
             self._unproven_deliveries.record(result.key, session.origin or client if session else client)
         self._store.traffic.count_served(credited.source, credited.size)
         self._audit(result, access)
-        if not cached_only:
-            self._check_tag(result, access)
 
     def _record_placeholder(self, path: str, info: bytes, access: Access) -> None:
         """Report the response if it is a placeholder. `go` saves the answer to a query under its version too."""
@@ -357,12 +365,6 @@ class ModuleProxyApi:
         elif result.source in (SourceKind.VCS, SourceKind.UPSTREAM):
             with suppress(FetchFailed), trio.move_on_after(GO_MOD_TIMEOUT):
                 self._used_files.record_file(access.session, await self._fetcher.get(FetchRequest(key)))
-
-    def _check_tag(self, result: FetchResult, access: Access) -> None:
-        session = access.session
-        has_hash = session is not None and session.request_h1(result.key) is not None
-        if not (has_hash or access.is_public_only):
-            self._moved_tags.start(result, None if session is None else session.is_running)
 
     def _record_use(self, result: FetchResult, access: Access) -> FetchResult:
         """Record that a client uses the file, and return it with the source that the statistics should credit."""

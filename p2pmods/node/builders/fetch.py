@@ -143,7 +143,7 @@ def _build_clients_of(
         block_check=sources.block_check,
         withdrawals=withdrawals,
         archive=sources.archive,
-        moved_tags=MovedTagCheck(sources, fetcher, upstream.vcs, core.alarms, core.privacy),
+        moved_tags=MovedTagCheck(sources, fetcher, version_lists.history, upstream.vcs, core.alarms, core.privacy),
     )
 
 

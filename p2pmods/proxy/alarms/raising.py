@@ -40,7 +40,6 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
     from p2pmods.store.trust.evidence import Source, SumdbProof
     from p2pmods.store.trust.manifest import SignedManifest
-    from p2pmods.store.types import StoredFile
 
 log = structlog.get_logger()
 
@@ -147,10 +146,10 @@ class Alarms:
         hashes = [(str(signed.manifest.h1(key.kind)), list(signed.signatures)), (h1, [source])]
         return self._conflicting_hashes(key, hashes, {"first.manifest": signed.note})
 
-    def tag_moved(self, cached: StoredFile, h1: str) -> None:
+    def tag_moved(self, key: FileKey, cached_h1: str, h1: str) -> None:
         """Raise an alarm because the tag of a cached file now leads to content with the hash `h1`."""
-        hashes = [(str(cached.h1), [OWN_CACHE]), (h1, ["the current tag in version control"])]
-        self._conflicting_hashes(cached.key, hashes, {})
+        hashes = [(cached_h1, [OWN_CACHE]), (h1, ["the current tag in version control"])]
+        self._conflicting_hashes(key, hashes, {})
 
     def copies_differ(self, key: FileKey, hashes: list[tuple[str, list[str]]]) -> None:
         """Raise an alarm because the team's unsigned copies have these hashes, each paired with its holders."""

@@ -21,9 +21,11 @@ class SearchLimits:
     upstream_head_start: float = 10.0
     # How long a prefix probe waits for peers after the upstream has failed, if another module has the package.
     redundant_probe_timeout: float = 0.5
-    tag_check_delay: float = 0.5  # How often a check for moved tags looks whether its command has ended.
-    # How long it waits for that, and the pause between two checks for unidentified clients, as on a server.
-    tag_check_interval: float = 30.0
+    # How long the check for moved tags waits for a repository's tags. A host that accepts no connection fails sooner,
+    # so this is mostly the time for a slow login.
+    tag_list_timeout: float = 10.0
+    tag_download_timeout: float = 120.0  # How long it waits for a file of a tag that may have moved.
+    tag_check_interval: float = 30.0  # The pause between two checks for unidentified clients, as on a server.
     # How long to wait for a peer to start downloading a zip that this node's upstream failed to deliver. A failing
     # build fails this much later.
     peer_download_wait: float = 5.0

@@ -166,7 +166,7 @@ class VersionLists:
         self._failures = failures
         self._cooldown = cooldown
         self._privacy = privacy
-        self._history = UpstreamHistory(sources, fetcher, privacy)
+        self.history = UpstreamHistory(sources, fetcher, privacy)
         # For each module whose versions were last listed without the upstream, the newest of them.
         self._newest_listed: BoundedDict[str, str] = BoundedDict(MAX_REMEMBERED_LISTS)
         self._remote_lists: ModuleSingleflight[list[str]] = ModuleSingleflight(sources.nursery, StoreError)
@@ -383,7 +383,7 @@ class VersionLists:
         except SourceError as error:
             cause = error.with_traceback(None)
         if isinstance(cause, InvalidRevision) and is_decisive and query_key not in (LIST, LATEST):
-            await self._history.forget(path, query_key)
+            await self.history.forget(path, query_key)
         try:
             response = await self._fall_back(path, query_key, cause, is_decisive=is_decisive)
         except FetchFailed as failure:
@@ -432,17 +432,17 @@ class VersionLists:
         """Collect the facts for `objection_to`."""
         cached = (await trio.to_thread.run_sync(self._collect_known, path, None)).available
         highest = (await trio.to_thread.run_sync(sort_versions, [version, *cached]))[-1]
-        is_dropped = bool(await self._history.dropped_tags(path, [version]))
+        is_dropped = bool(await self.history.dropped_tags(path, [version]))
         old = OldAnswer(path, query_key, cause, version, highest, is_dropped)
         if not isinstance(cause, (AccessDenied, LeftToGo, NotFound)):
             return old
         module = ModuleVersion(path, version)
-        if isinstance(cause, NotFound) and not await self._history.is_published(module, cause.source):
+        if isinstance(cause, NotFound) and not await self.history.is_published(module, cause.source):
             return old  # Its past access does not matter, and looking that up waits for the disk.
-        access = await self._history.past_access(path, cause.source)
+        access = await self.history.past_access(path, cause.source)
         if access is PastAccess.NOTHING and isinstance(cause, AccessDenied):
             return old
-        is_published = await self._history.is_published(module, cause.source, access)
+        is_published = await self.history.is_published(module, cause.source, access)
         return replace(old, past_access=access, is_published=is_published)
 
     async def _from_upstream(
@@ -464,7 +464,7 @@ class VersionLists:
             if highest != newest:
                 withheld = await self._cooldown.describe(ModuleVersion(path, highest[0]))
         if not source.is_unconfirmed:
-            await self._history.save(path, query_key, SavedResponse(checked, source), newest)
+            await self.history.save(path, query_key, SavedResponse(checked, source), newest)
         return VersionResponse(shown, source.kind, withheld)
 
     def _highest_listed(self, path: str) -> list[str]:
@@ -490,7 +490,7 @@ class VersionLists:
             )
         except FetchFailed as failure:
             is_isolated = is_outage and not isinstance(cause, Unresponsive) and not self._upstream.state.is_down
-            if not is_isolated or (saved := self._history.load(path, query_key)) is None:
+            if not is_isolated or (saved := self.history.load(path, query_key)) is None:
                 self._failures.add(failure)
                 raise
             allowed = await self._apply_rules(path, query_key, await self._add_imported(path, query_key, saved))
@@ -681,7 +681,7 @@ class VersionLists:
 
     async def _without_dropped(self, path: str, known: _Known) -> _Known:
         """Leave out the tags that the upstream has dropped from its list."""
-        dropped = await self._history.dropped_tags(path, known.versions)
+        dropped = await self.history.dropped_tags(path, known.versions)
         return await trio.to_thread.run_sync(known.only, set(known.versions) - dropped) if dropped else known
 
     async def _without_hidden(self, path: str, known: _Known) -> _Known:
@@ -703,7 +703,7 @@ class VersionLists:
         readable = {*(remote or ()), *(version for version, cached in kinds.items() if listed_kind(path) in cached)}
         available = readable | self._store.kept.versions_by_hash(path, only_requested=True)
         seen = {*available, *kinds, *self._highest_listed(path)}
-        if remote is not None and (saved := self._history.load(path, LIST)) is not None:
+        if remote is not None and (saved := self.history.load(path, LIST)) is not None:
             seen.update(listed_versions(saved))
         denied = self._store.policy.unlisted(path, seen.union(self._local_files.refused_versions(path)))
         return _Known(seen, None, available, readable, denied).only(seen.difference(denied))
@@ -712,7 +712,7 @@ class VersionLists:
         """Return the version that a query last resolved to, or else the query. It is None for the newest version."""
         if query_key in (LIST, LATEST):
             return None
-        saved = self._history.load(path, query_key)
+        saved = self.history.load(path, query_key)
         return query_of(query_key) if saved is None else parse_info(saved).version
 
     def _choose(self, path: str, query: str | None, versions: Collection[str]) -> str | None:
@@ -722,7 +722,7 @@ class VersionLists:
 
     def _cached_query(self, path: str, query_key: str, known: _Known, tried: list[SourceError]) -> VersionResponse:
         """Answer a query with the version that it last resolved to or that it names, if that is available."""
-        saved = self._history.load(path, query_key)
+        saved = self.history.load(path, query_key)
         query = query_of(query_key)
         version = self._choose(path, query, known.available) if saved is None else parse_info(saved).version
         if version is None:

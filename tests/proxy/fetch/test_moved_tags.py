@@ -1,44 +1,51 @@
-"""A private tag that leads to new content raises an alarm, nothing else does, and the cached content stays."""
+"""A command without a go.sum hash gets what a private tag has now, or else the copy. New content raises an alarm."""
 
 from __future__ import annotations
 
+import io
 import json
+import zipfile
+from dataclasses import replace
+from pathlib import Path
+from subprocess import CalledProcessError
 from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
 
 from p2pmods.builds.sessions.go_sessions import GoSessions
-from p2pmods.go.gomod.module import FileKind, ModuleVersion
+from p2pmods.go.gomod.info import Info
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.proxy.fetch.limits import SearchLimits
-from p2pmods.proxy.fetch.moved_tags import MovedTagCheck
+from p2pmods.proxy.fetch.moved_tags import MovedTagCheck, parse_tag
 from p2pmods.sources.upstream.vcs.client import VersionControl
-from p2pmods.sources.upstream.vcs.tag_hashes import TagHashes, format_reuse, parse_downloads
+from p2pmods.store.trust.evidence import Source, SourceKind
 from simulations.virtual.git_repos import git
 from tests.mesh import private_modules
+from tests.mesh.private_swarms import join, wait_members
+from tests.node.api.clients import put
 from tests.polling import wait_until
 from tests.sessions import command, go_sum
-from tests.sources.upstream.vcs.metered_host import LIB, MeteredHost, go
+from tests.sources.upstream.vcs.failing_hosts import LoginHost, saved_login
+from tests.sources.upstream.vcs.metered_host import LIB, MODULES, MeteredHost, go
 from tests.store.module_caches import fill_module_cache
 from tests.world import open_cluster
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from tests.world import Client, World
 
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.go,
     pytest.mark.posix("shell scripts"),
-    pytest.mark.limits(search=SearchLimits(tag_check_delay=0.02)),
 ]
 
 V1 = ModuleVersion(f"{LIB}/api", "v1.0.0")
-HASH_TAGS = VersionControl.hash_tags  # without the restriction of the `_check_tags_locally` fixture
-OTHER_HASH = f"h1:{'A' * 43}="
+NEW_GO_MOD = f"module {V1.path}\n\ngo 1.20\n"
+LIST_TAGS = VersionControl.list_tags  # without the restriction of the `_check_tags_locally` fixture
 # The checks for clients that are not `go` commands pause for `tag_check_interval`.
-NO_PAUSE = pytest.mark.limits(search=SearchLimits(tag_check_delay=0.02, tag_check_interval=0.02))
+NO_PAUSE = pytest.mark.limits(search=SearchLimits(tag_check_interval=0.02))
 
 
 class Laptop:
@@ -46,31 +53,41 @@ class Laptop:
         self.host = host
         self.checks: set[MovedTagCheck] = set()
 
-    async def download(self, node: Client, home: str) -> str:
-        """Download V1 through the node, wait for the check, and return the hash."""
-        environ = self.host.machine(home, GOPROXY=str(node.http.base_url), GONOPROXY="none")
-        output = await go(environ, "mod", "download", "-json", str(V1))
-        await self.wait_checked()
-        return str(json.loads(output)["Sum"])
+    def machine(self, node: Client, home: str, **environ: str) -> dict[str, str]:
+        return self.host.machine(home, GOPROXY=str(node.http.base_url), GONOPROXY="none", **environ)
+
+    async def files(self, node: Client, home: str, **environ: str) -> tuple[str, str, str]:
+        """Download V1 through the node, and return the commit in its `.info` file and its two hashes."""
+        return await download_files(self.machine(node, home, **environ))
+
+    async def download(self, node: Client, home: str, **environ: str) -> str:
+        """Download V1 through the node, and return the hash of its zip."""
+        return (await self.files(node, home, **environ))[2]
 
     async def wait_checked(self) -> None:
         await wait_until(lambda: not any(check._queues for check in self.checks), timeout=60)
 
-    def move_tag(self, file: str) -> None:
-        self.host.commit(LIB, {file: "new"})
+    def move_tag(self, file: str, text: str = "new") -> None:
+        self.host.commit(LIB, {file: text})
         git(self.host.repository, "tag", "-f", "api/v1.0.0")
+
+
+async def download_files(environ: dict[str, str]) -> tuple[str, str, str]:
+    output = json.loads(await go(environ, "mod", "download", "-json", str(V1)))
+    info = json.loads(await trio.Path(output["Info"]).read_text())
+    return info["Origin"]["Hash"], output["GoModSum"], output["Sum"]
 
 
 @pytest.fixture
 def laptop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Laptop:
     laptop = Laptop(MeteredHost(tmp_path / "host"))
-    start = MovedTagCheck.start
+    start = MovedTagCheck._check_later
 
     def record(check: MovedTagCheck, *arguments: Any) -> None:
         laptop.checks.add(check)
         start(check, *arguments)
 
-    monkeypatch.setattr(MovedTagCheck, "start", record)
+    monkeypatch.setattr(MovedTagCheck, "_check_later", record)
     return laptop
 
 
@@ -92,13 +109,136 @@ async def test_only_new_content_raises_the_alarm(world: World, laptop: Laptop, s
         assert sent.count(b"refs/tags/api/v1.0.0") == 1
         assert b"PACK" not in sent
         git(host.repository, "tag", "-d", "api/v1.0.0")
-        await laptop.download(node, "deleted")
+        assert await laptop.download(node, "deleted") == first
+        assert b"PACK" not in host.take_sent()
         laptop.move_tag("sdk/file")
-        await laptop.download(node, "same-content")
+        assert await laptop.download(node, "same-content") == first
         assert await alarms(node) == []
         laptop.move_tag("api/file")
-        assert await laptop.download(node, "moved") == first
+        assert await laptop.download(node, "moved") != first
         assert await alarms(node) == [f"signed:{V1}"]
+
+
+@pytest.mark.parametrize("file", ["api/file", "api/go.mod"])
+async def test_a_new_go_sum_gets_the_tag_and_each_other_its_own_content(
+    world: World, laptop: Laptop, file: str
+) -> None:
+    async with world.node(private=LIB) as node:
+
+        async def download_with(sums: str, home: str) -> tuple[str, ...]:
+            environ = laptop.machine(node, home)
+            await trio.Path(environ["HOME"], "go.sum").write_text(sums)
+            return (await download_files(environ))[1:]
+
+        old = await laptop.files(node, "first")
+        laptop.move_tag(file, NEW_GO_MOD)
+        laptop.host.take_sent()
+        new = await download_files(laptop.host.machine("alone"))
+        sent_to_go = laptop.host.take_sent()
+        for home in ("moved", "again"):
+            assert await laptop.files(node, home) == new != old
+            sent = laptop.host.take_sent()
+            assert sent.count(b"PACK") == sent_to_go.count(b"PACK")
+            assert len(sent) <= len(sent_to_go)
+        for index, (_, mod_h1, zip_h1) in enumerate((old, new)):
+            sums = f"{V1.path} {V1.version} {zip_h1}\n{V1.path} {V1.version}/go.mod {mod_h1}\n"
+            assert await download_with(sums, f"listed-{index}") == (mod_h1, zip_h1)
+        assert laptop.host.take_sent() == b""
+        with_old_go_mod = old if file == "api/go.mod" else new
+        assert await download_with(f"{V1.path} {V1.version}/go.mod {old[1]}\n", "partial") == with_old_go_mod[1:]
+
+
+@pytest.mark.parametrize("trusts_ann", [True, False])
+async def test_a_teammates_copy_is_served_until_the_tag_moves(world: World, laptop: Laptop, trusts_ann: bool) -> None:
+    team = replace(private_modules.TEAM, patterns=Patterns(LIB))
+    async with open_cluster(world) as cluster:
+        ann = await cluster.start("ann", swarm=f"ann:{team.secret.hex()}", no_proxy=LIB, no_sumdb=LIB)
+        signers = {} if trusts_ann else {"signers": (await cluster.start("cat")).node_id}
+        bob = await cluster.start("bob", swarm=f"bob:{team.secret.hex()}", no_proxy=LIB, no_sumdb=LIB, **signers)
+        await join(ann, swarm=team)
+        await join(bob, ann, swarm=team)
+        await wait_members(bob, 1, team.name)
+        old = await laptop.files(ann, "ann")
+        await ann.node.commands.wait_written()
+        laptop.host.take_sent()
+        if trusts_ann:
+            assert await laptop.files(bob, "unchanged") == old
+            assert b"PACK" not in laptop.host.take_sent()
+            assert await laptop.files(bob, "no-access", TOKEN="") == old
+        else:
+            with pytest.raises(CalledProcessError):
+                await laptop.files(bob, "no-access", TOKEN="")
+        laptop.move_tag("api/go.mod", NEW_GO_MOD)
+        assert (await laptop.files(bob, "moved"))[1:] == (await download_files(laptop.host.machine("alone")))[1:]
+        if trusts_ann:
+            assert await alarms(bob) == [f"signed:{V1}"]
+            assert bob.node.store.signed_h1(FileKey(V1, FileKind.ZIP)) == old[2]
+
+
+async def test_one_list_of_tags_serves_all_versions_and_modules(world: World, laptop: Laptop) -> None:
+    host = laptop.host
+    host.commit(LIB, {"file": "new"}, "v1.1.0", "api/v1.1.0")
+    git(host.repository, "tag", "-a", "-m", "annotated", "sdk/v1.1.0")
+    host.commit(LIB, {"file": "newer"}, "v2.0.0")  # `go` reads a go.mod file to list such a version.
+    versions = [f"{path}@{version}" for path in MODULES for version in ("v1.0.0", "v1.1.0")]
+    earlier = host.machine("earlier")
+    await go(earlier, "mod", "download", *versions)
+    async with world.node(private=LIB, module_cache=earlier["GOMODCACHE"]) as node:
+        host.take_sent()
+        await go(laptop.machine(node, "home"), "mod", "download", *versions)
+        sent = host.take_sent()
+        assert sent.count(b"refs/tags/api/v1.0.0") == 1
+        assert b"PACK" not in sent
+
+
+@pytest.mark.parametrize("trouble", ["no access", "deleted", "refused", 401, 503])
+async def test_a_failing_host_leaves_the_copy(world: World, laptop: Laptop, trouble: str | int) -> None:
+    async with world.node(private=LIB) as node:
+        first = await laptop.files(node, "first")
+        laptop.move_tag("api/file")
+        with LoginHost() as failing:
+            environ = {
+                "no access": {"TOKEN": ""},
+                "refused": {"GIT_CONFIG_KEY_0": "url.http://127.0.0.1:9/.insteadOf"},
+            }.get(str(trouble), failing.route())
+            failing.after_login = trouble if isinstance(trouble, int) else 404
+            calls = saved_login(Path(laptop.machine(node, "home")["HOME"]), failing)
+            assert await laptop.files(node, "home", **environ) == first
+            assert len(failing.logins) <= 1
+            if trouble == 401:
+                await go(laptop.machine(node, "home"), "clean", "-modcache")
+                await trio.Path(calls.parent, "go.sum").unlink(missing_ok=True)
+                assert await laptop.files(node, "home", **environ) == first
+                assert len(failing.logins) == 1
+        assert set(calls.read_text().split()) <= {"get"}
+        assert await alarms(node) == []
+
+
+@pytest.mark.limits(search=SearchLimits(tag_list_timeout=3))
+async def test_a_command_waits_for_a_silent_host_once(world: World, laptop: Laptop) -> None:
+    versions = [f"{path}@v1.0.0" for path in MODULES]
+    async with world.node(private=LIB) as node:
+        await go(laptop.machine(node, "first"), "mod", "download", *versions)
+        with LoginHost() as silent:
+            silent.anonymous = None
+            await go(laptop.machine(node, "second", GOMAXPROCS="1", **silent.route()), "mod", "download", *versions)
+            assert silent.requests == 1
+
+
+@pytest.mark.parametrize("kind", ["pseudo-version", "offline", "published"])
+async def test_some_versions_need_no_host(world: World, laptop: Laptop, kind: str) -> None:
+    host = laptop.host
+    host.commit(LIB, {"api/file": "new"})
+    earlier = host.machine("earlier")
+    query = f"{V1.path}@main" if kind == "pseudo-version" else str(V1)
+    found = json.loads(await go(earlier, "mod", "download", "-json", query))
+    cache = {} if kind == "published" else {"module_cache": earlier["GOMODCACHE"]}
+    async with world.node(private=LIB, offline=kind == "offline", **cache) as node:
+        if kind == "published":
+            assert (await put(node, await trio.Path(found["Zip"]).read_bytes())).status_code == 201
+        host.take_sent()
+        await go(laptop.machine(node, "home"), "mod", "download", f"{V1.path}@{found['Version']}")
+        assert host.take_sent() == b""
 
 
 async def test_the_check_downloads_nothing_that_the_commands_clone_has(world: World, laptop: Laptop) -> None:
@@ -129,7 +269,7 @@ async def test_a_version_that_the_proxy_lacked_is_checked(world: World, laptop: 
         first = await laptop.download(node, "first")
         assert world.request_count(V1.path)
         laptop.move_tag("api/file")
-        assert await laptop.download(node, "moved") == first
+        assert await laptop.download(node, "moved") != first
         assert await alarms(node) == [f"signed:{V1}"]
 
 
@@ -137,7 +277,7 @@ async def test_a_version_that_the_proxy_lacked_is_checked(world: World, laptop: 
 async def test_a_client_that_is_no_go_command_is_checked_with_the_nodes_own_login(
     world: World, laptop: Laptop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(VersionControl, "hash_tags", HASH_TAGS)
+    monkeypatch.setattr(VersionControl, "list_tags", LIST_TAGS)
     async with world.node(private=LIB, vcs_credentials=True, environ=laptop.host.machine("home")) as node:
         first = (await node.file(V1, "zip")).content
         await node.node.commands.wait_written()
@@ -167,29 +307,42 @@ async def test_a_cached_info_file_waits_for_the_commands_credentials(world: Worl
 
 
 @pytest.fixture
-def tags(monkeypatch: pytest.MonkeyPatch) -> dict[ModuleVersion, TagHashes]:
-    """What the check finds in version control. It runs no `go` command."""
-    found: dict[ModuleVersion, TagHashes] = {}
+def tags(monkeypatch: pytest.MonkeyPatch) -> dict[FileKey, bytes]:
+    """The files that the check finds in version control, which does not answer while there are none."""
+    found: dict[FileKey, bytes] = {}
+    fetch_file = VersionControl.fetch_file
 
-    async def hash_tags(_vcs: VersionControl, origins: Any, _client_env: Any) -> Any:
+    async def list_tags(_vcs: VersionControl, _path: str) -> dict[str, str] | None:
         await trio.lowlevel.checkpoint()
-        return {module: found[module] for module in origins if module in found}
+        return {} if found else None
 
-    monkeypatch.setattr(VersionControl, "hash_tags", hash_tags)
+    async def fetch_changed(vcs: VersionControl, key: FileKey, sink: Any) -> Source:
+        if key not in found:
+            return await fetch_file(vcs, key, sink)
+        sink.write(found[key])
+        return Source(SourceKind.VCS, "version control", 0)
+
+    monkeypatch.setattr(VersionControl, "list_tags", list_tags)
+    monkeypatch.setattr(VersionControl, "fetch_file", fetch_changed)
     return found
 
 
-def changed(world: World, module: ModuleVersion, kind: str) -> TagHashes:
-    zip_h1, mod_h1 = (line.split()[2] for line in go_sum(world, module).splitlines())
-    return TagHashes({FileKind.ZIP: zip_h1, FileKind.MOD: mod_h1, FileKind(kind): OTHER_HASH}, {})
+def changed(module: ModuleVersion, kind: str) -> dict[FileKey, bytes]:
+    go_mod = f"module {module.path} // changed\n"
+    archive = io.BytesIO()
+    with zipfile.ZipFile(archive, "w") as writer:
+        writer.writestr(f"{module}/go.mod", go_mod)
+    return {FileKey(module, FileKind(kind)): go_mod.encode() if kind == "mod" else archive.getvalue()}
 
 
 @NO_PAUSE
 @pytest.mark.parametrize(("kind", "has_other_hashes"), [("mod", False), ("zip", True)])
 async def test_every_response_with_a_teammates_file_starts_a_check(
-    world: World, laptop: Laptop, tags: dict[ModuleVersion, TagHashes], kind: str, has_other_hashes: bool
+    world: World, laptop: Laptop, tags: dict[FileKey, bytes], kind: str, has_other_hashes: bool
 ) -> None:
     module = world.publish(private_modules.LIB, recorded=False)
+    info = Info(module.version, "2024-01-02T03:04:05Z", {"VCS": "git"})  # Only a published version has no Origin.
+    world.upstream.add(module, world.zips[module], info=info)
     async with open_cluster(world) as cluster:
         ann = await private_modules.start(cluster, "ann")
         assert await private_modules.fetch_statuses(ann) == {200}
@@ -201,7 +354,7 @@ async def test_every_response_with_a_teammates_file_starts_a_check(
             await bob.node.commands.wait_written()
         await laptop.wait_checked()
         assert await alarms(bob) == []
-        tags[module] = changed(world, module, kind)
+        tags |= changed(module, kind)
         assert (await get(module, kind)).status_code == 200
         await laptop.wait_checked()
         assert await alarms(bob) == [f"signed:{module}"]
@@ -209,10 +362,10 @@ async def test_every_response_with_a_teammates_file_starts_a_check(
 
 @NO_PAUSE
 async def test_a_private_path_that_goproxy_sends_to_version_control_is_checked(
-    world: World, laptop: Laptop, tags: dict[ModuleVersion, TagHashes]
+    world: World, laptop: Laptop, tags: dict[FileKey, bytes]
 ) -> None:
     cache = fill_module_cache(world, world.directory / "cache", world.publish(V1, recorded=False))
-    tags[V1] = changed(world, V1, "zip")
+    tags |= changed(V1, "zip")
     settings = {"upstream": "direct", "no_proxy": "", "no_sumdb": LIB, "module_cache": str(cache)}
     async with world.node(environ=laptop.host.machine("home"), **settings) as node:
         assert (await node.file(V1, "zip")).status_code == 200
@@ -222,9 +375,9 @@ async def test_a_private_path_that_goproxy_sends_to_version_control_is_checked(
 
 @pytest.mark.parametrize("origin", [{}, {"Hash": "0"}, {"Hash": "0", "Ref": "refs/tags/other"}, {"Ref": [1]}])
 def test_an_origin_that_does_not_name_the_tag_cannot_suppress_the_check(origin: dict[str, Any]) -> None:
-    assert format_reuse({V1: origin}) == ""
+    assert parse_tag(V1, json.dumps({"Version": V1.version, "Origin": origin}).encode()) is None
 
 
-@pytest.mark.parametrize("output", [b"", b"[]", b"{", b"\xff", b'{"Path": [], "Sum": 1, "GoModSum": 1}'])
-def test_invalid_output_has_no_hashes(output: bytes) -> None:
-    assert parse_downloads(output, [V1]) == {}
+@pytest.mark.parametrize("info", [b"", b"[]", b"{", b"\xff", b'{"Version": "v1.0.0", "Origin": 1}'])
+def test_an_invalid_info_file_has_no_tag(info: bytes) -> None:
+    assert parse_tag(V1, info) is None

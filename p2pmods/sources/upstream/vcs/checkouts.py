@@ -116,6 +116,14 @@ class Checkouts:
         finally:
             await self._remove([checkout])
 
+    def retire(self, path: str, owner: int) -> None:
+        """Give later requests for module `path` a new checkout, which has none of the earlier downloads."""
+        checkout = self._checkouts.get((path, owner))
+        if checkout is not None and not checkout.is_tainted:
+            checkout.is_tainted = True
+            if not checkout.users:
+                self._tainted.append(checkout)
+
     def memo(self, checkout: Checkout, client_env: ClientEnvironment | None) -> Path:
         """Return where Git's answers are kept: for the client's command if it is known, or else for one run."""
         if client_env is None or not client_env.is_one_command:

@@ -24,7 +24,7 @@ from p2pmods.base.errors import MalformedData, UserError
 from p2pmods.base.system.files import open_for_reading
 from p2pmods.go.gocmd.run_go import go_in_goroot
 from p2pmods.go.gomod.info import Info, format_info
-from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.go.gomod.paths import TOOLCHAIN_PATH, check_path
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.go.gomod.version_list import format_list
@@ -40,7 +40,12 @@ from p2pmods.sources.upstream.errors import (
 )
 from p2pmods.sources.upstream.limits import ResourceKind
 from p2pmods.sources.upstream.net.web_routes import Site, WebRoute, WebRoutes
-from p2pmods.sources.upstream.proxy.client_env import ClientEnvironment, current_client_env, vcs_env_for
+from p2pmods.sources.upstream.proxy.client_env import (
+    ClientEnvironment,
+    client_env_for,
+    current_client_env,
+    vcs_env_for,
+)
 from p2pmods.sources.upstream.vcs.checkouts import Checkout, Checkouts
 from p2pmods.sources.upstream.vcs.clone_check import check_clone, inspect_clones
 from p2pmods.sources.upstream.vcs.clones import attach, evict, name_for_commands
@@ -58,13 +63,19 @@ from p2pmods.sources.upstream.vcs.errors import (
     blame_settings,
     classify_error,
 )
-from p2pmods.sources.upstream.vcs.git_wrapper import Event, override_for_go, take_event, wrap_git
+from p2pmods.sources.upstream.vcs.git_wrapper import (
+    Event,
+    divert_refs,
+    override_for_go,
+    read_diverted_tags,
+    take_event,
+    wrap_git,
+)
 from p2pmods.sources.upstream.vcs.handover import Handovers, offer_handover
 from p2pmods.sources.upstream.vcs.logins import with_read_only_logins
 from p2pmods.sources.upstream.vcs.refusals import Refusals, is_login_rejected
 from p2pmods.sources.upstream.vcs.routes import InspectionQueue, RouteFinder
 from p2pmods.sources.upstream.vcs.stalls import record_process, unless_stalled
-from p2pmods.sources.upstream.vcs.tag_hashes import TagHashes, format_reuse, parse_downloads
 from p2pmods.sources.upstream.vcs.toolchains import download_toolchain, find_toolchain, may_switch
 from p2pmods.store.trust.evidence import VCS_WITH_LOGIN, Source, SourceKind
 
@@ -97,7 +108,6 @@ class VcsLimits:
     max_concurrent_runs: int = min(max(os.cpu_count() or 1, 4), 16)
     checkout_idle_timeout: float = 60.0
     max_idle_checkouts: int = 6
-    tag_check_timeout: float = 120.0
     # The silence after which a run ends if its command was interrupted; see `stalls.py`.
     abandon_timeout: float = 0.5
     # The same in the node's own environment. A client with a short timeout may come back for a large repository, and
@@ -226,44 +236,30 @@ class VersionControl:
                 return await self.query(path, "HEAD")
         return await self.query(path, "latest")
 
-    async def hash_tags(
-        self, origins: Mapping[ModuleVersion, Mapping[str, Any]], client_env: ClientEnvironment | None
-    ) -> dict[ModuleVersion, TagHashes]:
-        """Return the current hashes of the versions whose tags are not known to match their `origins`.
+    async def list_tags(self, path: str) -> dict[str, str] | None:
+        """Return the commit of each tag in the repository of module `path`, or None if the host does not list them.
 
-        This is background work, so it only reads the lasting clones, takes none of their locks and opens no circuit
-        breaker. A version that cannot be downloaded is left out.
+        The result is empty without the Git script. This downloads no commit, waits for no other request's checkout,
+        and opens no circuit breaker of the host. Raises Unreachable if the host does not respond.
         """
-        modules = [module for module in origins if client_env is not None or self._host_guard.is_exempt(module.path)]
-        settings = await self._read_settings(client_env)
-        if not modules or (go := self._default_go(settings)) is None:
-            return {}
-        if self._refusals_of(client_env).includes_host_of(modules[0].path):
-            return {}
-        if await self._is_login_paused(modules[0].path, client_env):
-            return {}
-        reference = self._clones_for(client_env, settings)
-        async with self._checkouts.use_once(modules[0].path) as checkout:
+        client_env = client_env_for(path)
+        if client_env is None and not self._host_guard.is_exempt(path):
+            return None
+        if client_env is not None and _is_known_silent(path, client_env):
+            return None
+        if self._refusals_of(client_env).includes_host_of(path) or await self._is_login_paused(path, client_env):
+            return None
+        if client_env is None or not client_env.is_one_command:  # Its files may be older than this list.
+            self._checkouts.retire(path, 0 if client_env is None else client_env.number)
+        async with self._checkouts.use_once(path) as checkout:
             if client_env is None:
-                checkout.web_route = (await self._routes_to(_site_of(checkout.path)))[0]
-            with suppress(OSError, LimitExceeded):
-                (checkout.work_dir / "origins").write_text(format_reuse(origins))
-                env = with_read_only_logins(self._environment(checkout, client_env, settings)) | _NO_DIALOGS
-                env["P2PMODS_GIT_ON_REFUSAL"] = "stop"
-                result = await run_bounded(
-                    [go, "mod", "download", "-json", "-reuse=origins", *map(str, modules)],
-                    cwd=checkout.work_dir,
-                    env=self._with_git_wrapper(env, checkout, client_env, reference),
-                    timeout=self._limits.tag_check_timeout,
-                    max_output=_MAX_OUTPUT,
-                    allow_daemons=client_env is not None,
-                    low_priority=True,
-                    stop_gently=True,
-                )
-                if take_event(checkout.directory, Event.REFUSED) or is_login_rejected(result):
-                    await self._record_rejection(checkout.path, client_env)
-                return parse_downloads(result.stdout, modules)
-        return {}
+                checkout.web_route = (await self._routes_to(_site_of(path)))[0]
+            with suppress(OSError):
+                divert_refs(checkout.directory)
+                arguments = ["list", "-m", "-versions", "-retracted", path]
+                if (await self._run_with_clones(checkout, client_env, arguments, None)).status == 0:
+                    return await trio.to_thread.run_sync(read_diverted_tags, checkout.directory)
+        return None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Remove expired checkouts and excess clones until canceled, and then remove all checkouts."""
@@ -497,6 +493,10 @@ class VersionControl:
         env = self._environment(checkout, client_env, settings)
         if not (is_needed := _is_needed_by_command()):
             env = with_read_only_logins(env)
+        is_one_command = client_env is not None and client_env.is_one_command
+        is_check = current_waiters() is None
+        if is_check and not is_one_command:
+            env |= _NO_DIALOGS
         routes = RouteFinder(checkout.path.partition("/")[0], env, is_insecure=_is_insecure(checkout.path, settings))
         wrapped = self._with_git_wrapper(env, checkout, client_env)
         has_script = wrapped != env
@@ -536,8 +536,11 @@ class VersionControl:
         except OSError as error:
             raise UpstreamUnavailable(SOURCE, f"cannot start {go}: {error.strerror}") from error
         is_unconfirmed = (checkout.directory / Event.UNCONFIRMED).exists()
-        if refusals.includes_host_of(checkout.path) or is_login_rejected(result):
-            if not (is_needed or was_refused):
+        is_refused = refusals.includes_host_of(checkout.path)
+        if is_refused or is_login_rejected(result):
+            # `go` alone would offer a rejected SSH key in every command, but would erase a password.
+            is_like_go = is_needed or (is_check and is_one_command and not is_refused)
+            if not (is_like_go or was_refused):
                 await self._record_rejection(checkout.path, client_env)
         elif result.status == 0 and not is_unconfirmed and (logins := self._logins_for(checkout.path, client_env)):
             await trio.to_thread.run_sync(logins.forget, _site_of(checkout.path).host)
@@ -610,18 +613,12 @@ class VersionControl:
         )
 
     def _with_git_wrapper(
-        self,
-        env: dict[str, str],
-        checkout: Checkout,
-        client_env: ClientEnvironment | None,
-        reference: Path | None = None,
+        self, env: dict[str, str], checkout: Checkout, client_env: ClientEnvironment | None
     ) -> dict[str, str]:
         memo = self._checkouts.memo(checkout, client_env)
         is_private = client_env is not None and client_env.applies_to(checkout.path)
         with suppress(OSError):
-            return env | wrap_git(
-                checkout.directory, env, memo=memo, follows_host=not is_private, reference=reference
-            )
+            return env | wrap_git(checkout.directory, env, memo=memo, follows_host=not is_private)
         return env
 
     def _default_go(self, settings: Mapping[str, str]) -> Path | None:
@@ -720,7 +717,7 @@ def _left_to_command() -> Iterator[None]:
 
 
 def _is_needed_by_command() -> bool:
-    """Return whether `go` alone would contact the host too, unlike for a guess or a check afterward."""
+    """Return whether a command cannot do without the host, unlike for a guess or the check of a copy."""
     waiters = current_waiters()
     return waiters is not None and waiters.is_needed()
 

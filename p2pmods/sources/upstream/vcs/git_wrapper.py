@@ -11,6 +11,7 @@ lasting clone from answering with a tag that the host has moved, and reports eac
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import shutil
 import sys
@@ -24,6 +25,9 @@ if TYPE_CHECKING:
 
 # Read at once, because an upgrade may replace the file while the node is running.
 _SCRIPT: Final = resources.files("p2pmods.sources.upstream.vcs").joinpath("git_wrapper.sh").read_text()
+_DIVERTED_REFS: Final = "diverted-refs"
+_TAG_LINE: Final = re.compile(r"^([0-9a-f]+)\t(refs/tags/[^\s^]+)(?:\^\{\})?\n", re.MULTILINE)
+MAX_REFS_SIZE: Final = 64 << 20  # bytes
 
 
 class Event(StrEnum):
@@ -51,14 +55,24 @@ def take_event(directory: Path, event: Event) -> str:
     return clone
 
 
-def wrap_git(
-    directory: Path, environ: Mapping[str, str], *, memo: Path, follows_host: bool, reference: Path | None
-) -> dict[str, str]:
+def divert_refs(directory: Path) -> None:
+    """Make the script save the host's refs and hide them from `go`, which then fetches nothing. Raises OSError."""
+    (directory / _DIVERTED_REFS).touch()
+
+
+def read_diverted_tags(directory: Path) -> dict[str, str]:
+    """Return the commit of each tag that the script has saved, keyed by its ref. Blocks. Raises OSError."""
+    with (directory / _DIVERTED_REFS).open("rb") as file:
+        listing = file.read(MAX_REFS_SIZE).decode("utf-8", "replace")
+    # The line for an annotated tag's commit follows that for the tag object, and so replaces it.
+    return {ref: commit for commit, ref in _TAG_LINE.findall(listing)}
+
+
+def wrap_git(directory: Path, environ: Mapping[str, str], *, memo: Path, follows_host: bool) -> dict[str, str]:
     """Write the script under `directory`, and return the variables that enable it in `environ`. Raises OSError.
 
     Runs with the same `memo` directory see the same refs. With `follows_host`, a clone answers exactly like a new
-    one. Without it, the clone's tags are used if the host fails, as `go` alone uses them. A new clone reads the
-    objects of its counterpart in `reference`, if any, like one made by `git clone --reference`.
+    one. Without it, the clone's tags are used if the host fails, as `go` alone uses them.
     """
     path = environ.get("PATH", "")
     if sys.platform == "win32" or os.pathsep in str(directory) or shutil.which("git", path=path) is None:
@@ -78,7 +92,6 @@ def wrap_git(
         "P2PMODS_GIT_MEMO": str(memo),
         "P2PMODS_GIT_EVENTS": str(directory),
         "P2PMODS_GIT_FOLLOW": "1" if follows_host else "",
-        "P2PMODS_GIT_REFERENCE": str(reference or ""),
         "P2PMODS_GIT_RESTORE": "",
     }
 

@@ -118,7 +118,8 @@ has_all_tags() {
 case "$*" in
 "ls-remote -q "*)
     list_refs "$@" || exit
-    tool cat "$memo.refs"
+    diverted=$P2PMODS_GIT_EVENTS/diverted-refs
+    if [ -f "$diverted" ]; then tool cat "$memo.refs" >"$diverted"; else tool cat "$memo.refs"; fi
     exit ;;
 "ls-remote "*://*)  # `go` tries a scheme, and ignores the output.
     memo=$P2PMODS_GIT_MEMO/schemes
@@ -130,12 +131,11 @@ case "$*" in
     exit $status ;;
 "fetch -f "*" refs/tags/*:refs/tags/*")
     [ -f "$memo.fetched" ] && [ -s FETCH_HEAD ] && [ ! -f shallow ] && exit
-    [ "$P2PMODS_GIT_REFERENCE" ] && exec git "$@"  # This is not the clone of the other runs.
     git "$@" && : >"$memo.fetched"
     exit ;;
 "-c protocol.version=2 fetch -f --depth=1 "*"origin "* | "fetch -f --depth=1 origin "*)
     for refspec; do :; done
-    [ "$P2PMODS_GIT_REFERENCE" ] || fetch_by_hash "$refspec" ;;
+    fetch_by_hash "$refspec" ;;
 "fetch --unshallow "*" origin")
     unshallow_without_resending 2>/dev/null && exit ;;
 "tag -l")  # If this prints nothing, `go` asks the host for the tag's commit.
@@ -150,11 +150,5 @@ case "$*" in
     exit 128 ;;
 "for-each-ref "*--merged*)  # If this prints nothing, `go` fetches all tags before it chooses a pseudo-version.
     [ "$P2PMODS_GIT_FOLLOW" ] && [ ! -f "$memo.fetched" ] && ! has_all_tags && exit ;;
-"remote add "*)
-    reference=$P2PMODS_GIT_REFERENCE/$clone
-    if [ "$P2PMODS_GIT_REFERENCE" ] && [ -d "$reference/objects" ]; then
-        printf '%s\n' "$reference/objects" >objects/info/alternates
-        tool cp "$reference/shallow" . 2>/dev/null
-    fi ;;
 esac
 exec git "$@"

@@ -22,7 +22,6 @@ from p2pmods.cli.doctor.web_proxy import check_web_proxy
 from p2pmods.cli.installer.service.settings import ServiceSettings, settings_to_save
 from p2pmods.config.settings.load import load_config
 from p2pmods.go.gocmd.release import GoRelease
-from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.health import Severity
 from p2pmods.sources.upstream.errors import Unresponsive
@@ -45,7 +44,7 @@ from tests.sources.upstream.vcs.clients import resolve_nothing
 from tests.sources.upstream.vcs.metered_host import go
 
 DEAD = "http://ada:s3cret@127.0.0.1:9"
-HASH_TAGS = VersionControl.hash_tags  # A fixture replaces it in all tests.
+LIST_TAGS = VersionControl.list_tags  # A fixture replaces it in all tests.
 
 needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs sh, SSL_CERT_FILE and inspected commands")
 
@@ -471,7 +470,7 @@ async def test_tag_check_finds_the_proxy_for_a_host_that_no_command_has_contacte
         net.firewall = "reject"
         await net.command(HTTPS_PROXY=net.office.url, **net.saved)
         vcs = version_control(net, tmp_path, "$HTTPS_PROXY")
-        await HASH_TAGS(vcs, {ModuleVersion("proxy.example/lib", "v1.0.0"): {}}, None)  # on another port
+        await LIST_TAGS(vcs, "proxy.example/lib")  # on another port
     assert (tmp_path / "log").read_text().split() == [net.office.url]
 
 

@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 
 
 posix = pytest.mark.posix("a script with a #! line")
-HASH_TAGS = VersionControl.hash_tags  # A fixture replaces the method during each test.
+LIST_TAGS = VersionControl.list_tags  # A fixture replaces the method during each test.
 
 
 @pytest.fixture
@@ -565,7 +565,7 @@ async def test_tags_of_a_public_path_are_checked_only_for_a_command(tmp_path: Pa
     go = program(tmp_path, f"open({str(tmp_path / 'ran')!r}, 'w')")
     hosts = InternalHostGuard(Patterns(private), environ={}, resolve=resolve_internal)
     vcs = make_vcs(temp, {}, go=go, hosts=hosts)
-    await HASH_TAGS(vcs, {V1: {}}, None)
+    await LIST_TAGS(vcs, WIDGET)
     assert (tmp_path / "ran").exists() == bool(private)
     await vcs.aclose()
 

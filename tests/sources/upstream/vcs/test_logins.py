@@ -9,7 +9,6 @@ import pytest
 
 from p2pmods.base.concurrency.request_context import RequestContext, using_context
 from p2pmods.base.concurrency.waiting_clients import as_waiting_client
-from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.sources.upstream.errors import UpstreamFailed
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
@@ -81,7 +80,9 @@ class Node:
             await self.vcs.versions(LIB)
 
     async def check_tags(self):
-        await self.vcs.hash_tags({ModuleVersion(LIB, "v1.0.0"): {}}, self.command())
+        command = self.command()
+        with using_context(RequestContext(client_env=lambda: command)):
+            assert await self.vcs.list_tags(LIB) is None
 
 
 @pytest.fixture
