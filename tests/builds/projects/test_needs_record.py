@@ -10,7 +10,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.builds.projects.retention import record_update
-from p2pmods.builds.projects.retention.needs_record import INHERITED, PUBLISHED, NeedsRecord, Owner, State
+from p2pmods.builds.projects.retention.needs_record import ANY_MEMBER, INHERITED, PUBLISHED, NeedsRecord, Owner, State
 from p2pmods.builds.projects.retention.observation import Observation
 from p2pmods.builds.projects.retention.record_file import decode_record, encode_record
 from p2pmods.builds.projects.retention.record_update import update_record
@@ -30,6 +30,7 @@ from p2pmods.protocol.replication.dropped import (
     Dropped,
     decode_dropped,
     encode_dropped,
+    file_id,
     kept_prefixes,
     split_ids,
 )
@@ -218,6 +219,48 @@ def test_outdated_list_does_not_end_a_file_that_was_needed_again(is_old):
         meet(day, ada, witness)
     meet(50, bob, cy)
     assert PRIVATE[0] in bob.record.needs & cy.record.needs
+
+
+def dropping(serial, *needs):
+    return Dropped(serial, tuple(map(file_id, needs)))
+
+
+@pytest.mark.parametrize(("serial", "is_needed_again"), [(4, False), (5, True), (6, True)])
+def test_passed_on_file_is_needed_again_unless_the_list_that_drops_it_is_newer(serial, is_needed_again):
+    stand_in = Owner("team", MEMBERS[0], INHERITED)
+    member, (passed, other) = stand_in.teammate, FILES[:2]
+    before = NeedsRecord(dropped={member: dropping(5, passed, other)})
+    record = update_record(before, observation_of({}, [], passed_on={stand_in: {passed: serial}}), list)
+    assert record.needs == ({passed} if is_needed_again else set())
+    assert record.dropped[member].among(FILES) == ({other} if is_needed_again else {passed, other})
+
+
+@pytest.mark.parametrize(
+    ("source", "serial", "is_accepted"),
+    [
+        ("teammate", 4, False),
+        ("teammate", 5, False),
+        ("teammate", 6, True),
+        ("absent member", 5, False),
+        ("absent member", 6, True),
+        ("present member", 4, True),
+    ],
+)
+def test_newer_list_of_dropped_files_wins_but_a_present_member_speaks_for_itself(source, serial, is_accepted):
+    member = OWNERS[0].teammate
+    known, heard = dropping(5, FILES[0]), dropping(serial, FILES[1])
+    news = {"dropped_secondhand": [(member, heard)]} if source == "teammate" else {"dropped": {member: heard}}
+    observation = observation_of({}, MEMBERS if source == "present member" else [], **news)
+    record = update_record(NeedsRecord(dropped={member: known}), observation, list)
+    assert record.dropped == {member: heard if is_accepted else known}
+
+
+def test_only_the_newest_lists_of_real_members_are_remembered(monkeypatch):
+    monkeypatch.setattr(record_update, "MAX_DROPPED_LISTS", 2)
+    serials = dict(zip([*MEMBERS, ANY_MEMBER], [2, 1, 3, 4], strict=True))
+    heard = [(("team", member), dropping(serial, FILES[0])) for member, serial in serials.items()]
+    record = update_record(NeedsRecord(), observation_of({}, [], dropped_secondhand=heard), list)
+    assert set(record.dropped) == {("team", MEMBERS[0]), ("team", MEMBERS[2])}
 
 
 def test_lists_are_bounded_and_any_bytes_decode():

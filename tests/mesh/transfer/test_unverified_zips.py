@@ -25,6 +25,7 @@ from p2pmods.protocol.directory import claimant
 from p2pmods.protocol.directory.messages import DONE, FAILED, ActiveDownload, Claim, Lookup, Release, Renew, Wait
 from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from p2pmods.protocol.transfer.messages import PIECE_SIZE, ZIP, Follow, GetFile, GetPieces, ZipName
+from p2pmods.proxy.ingest.ingester import Ingester
 from p2pmods.sources.upstream import file_url
 from p2pmods.sources.upstream.file_url import file_path
 from p2pmods.sources.upstream.limits import UpstreamLimits
@@ -32,13 +33,14 @@ from p2pmods.sources.upstream.proxy.client import ProxyClient
 from p2pmods.store.trust import evidence
 from simulations import upstream_faults as faults
 from simulations.modzips import make_module_zip
+from tests.go_commands import go, on_linux, project
 from tests.mesh.downloads import fetch_all
 from tests.mesh.hostile_peer import TOKEN, open_eve, replying, versions_at
 from tests.mesh.linked_nodes import start_nodes
 from tests.mesh.transfer.fake_piece_server import FakePieceServer
 from tests.polling import wait_until
 from tests.privacy import FixedPrivacy
-from tests.world import noise, zip_h1
+from tests.world import noise, quick_zip, zip_h1
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -183,6 +185,35 @@ async def test_public_zip_is_shared_while_it_arrives(pair: HostilePair, size: in
         assert data.startswith(spy.whole)
         assert spy.pieces == data[:PIECE_SIZE]
     assert spy.whole == data
+
+
+@pytest.mark.go
+@on_linux
+@pytest.mark.parametrize("is_tampered", [False, True])
+async def test_zip_whose_check_was_postponed_is_shared_only_after_that_check(
+    pair: HostilePair, monkeypatch: pytest.MonkeyPatch, *, is_tampered: bool
+) -> None:
+    may_check, check_zip = trio.Event(), Ingester.check_zip
+
+    async def check_later(*arguments: Any) -> Any:
+        await may_check.wait()
+        return await check_zip(*arguments)
+
+    monkeypatch.setattr(Ingester, "check_zip", check_later)
+    monkeypatch.setattr(Foreground, "burst_delay", lambda _: 0.02)
+    world, module = pair.world, publish(pair)
+    if is_tampered:
+        world.upstream.fault(".zip", faults.body(quick_zip(module, {"other.go": b"package other\n"})), times=1)
+    await go(pair.ann, project(world, [module]), "list -deps .", check=not is_tampered)
+    spy = Spy(pair, module)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(spy.run)
+        await wait_until(lambda: world.request_count(f"lookup/{module}"))
+        try:
+            await spy.check_nothing_leaked()
+        finally:
+            may_check.set()
+    assert spy.whole == (b"" if is_tampered else world.zips[module])
 
 
 # Sources that not every peer could use: peers learn nothing until the zip is complete

@@ -1,0 +1,57 @@
+"""Names such as `modules` count as p2pmods's only in a directory that it once had to itself."""
+
+from pathlib import Path
+
+import pytest
+
+from p2pmods.cli.installer.data_removal import UsedDirectory
+from p2pmods.store.datadir.identity_file import load_or_create
+
+pytestmark = pytest.mark.posix("permission bits")
+
+
+@pytest.fixture
+def data(tmp_path: Path) -> Path:
+    """A directory that a node has had to itself, and to which the user has added a file."""
+    path = tmp_path / "data"
+    path.mkdir(mode=0o700)
+    load_or_create(path, bytes(32))
+    (path / ".gitignore").write_text("*\n")
+    (path / "modules").mkdir()
+    (path / "modules" / "main.tf").touch()
+    (path / "notes.txt").touch()
+    return path
+
+
+def names_after_deletion(data: Path) -> set[str]:
+    directory = UsedDirectory.at(data)
+    assert directory is not None
+    directory.delete(keep="")
+    return {path.name for path in data.iterdir()}
+
+
+def test_nodes_own_gitignore_shows_that_everything_but_the_added_files_is_its_own(data: Path) -> None:
+    assert names_after_deletion(data) == {"notes.txt"}
+
+
+@pytest.mark.parametrize("difference", ["repository", "worktree", "home", "open to others", "other rules", "no file"])
+def test_only_secrets_are_deleted_if_the_user_may_have_written_the_gitignore(
+    data: Path, monkeypatch: pytest.MonkeyPatch, difference: str
+) -> None:
+    gitignore = data / ".gitignore"
+    match difference:
+        case "repository":
+            (data / ".git").mkdir()
+        case "worktree":
+            (data / ".git").write_text("gitdir: ../main/.git/worktrees/data\n")
+        case "home":
+            monkeypatch.setenv("HOME", str(data))
+        case "open to others":
+            data.chmod(0o755)
+        case "other rules":
+            gitignore.write_text("*\n!notes.txt\n")
+        case "no file":
+            gitignore.unlink()
+    before = {path.name for path in data.iterdir()}
+    assert names_after_deletion(data) == before - {"identity.key"}
+    assert (data / "modules" / "main.tf").exists()
