@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [long, guards]
+        stage: [long, guards, mutants]
     steps:
       - uses: actions/checkout@v5
         with:

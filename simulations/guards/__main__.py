@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -19,9 +18,9 @@ from typing import Final
 
 import pytest
 
+from simulations.checkouts import ROOT, copy_checkout, pytest_command
+
 _HERE: Final = Path(__file__).resolve().parent
-_ROOT: Final = _HERE.parents[1]
-_COPIED: Final = ("p2pmods", "tests", "simulations", "docs")
 _NOTICED: Final = "noticed"
 
 
@@ -48,23 +47,19 @@ def read_breaks() -> list[Break]:
 
 def run_tests(checkout: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     with tempfile.TemporaryDirectory() as work:
-        command = [sys.executable, "-m", "pytest", "-q", "--tb=short", "-m", "not live", f"--basetemp={work}/t"]
+        command = pytest_command(Path(work), *arguments)
         environ = {**os.environ, "PYTHONPATH": str(checkout)}
-        return subprocess.run(
-            [*command, *arguments], cwd=checkout, env=environ, capture_output=True, text=True, check=False
-        )
+        return subprocess.run(command, cwd=checkout, env=environ, capture_output=True, text=True, check=False)
 
 
 def try_break(broken: Break) -> tuple[str, str]:
     """Return the verdict, and the output of the test."""
-    source = (_ROOT / broken.file).read_text("utf-8")
+    source = (ROOT / broken.file).read_text("utf-8")
     if source.count(broken.old) != 1:
         return "OUTDATED", f"{broken.file} must contain the old text exactly once"
     with tempfile.TemporaryDirectory() as work:
         checkout = Path(work)
-        shutil.copy(_ROOT / "pyproject.toml", checkout)
-        for name in _COPIED:
-            shutil.copytree(_ROOT / name, checkout / name)
+        copy_checkout(checkout)
         (checkout / broken.file).write_text(source.replace(broken.old, broken.new), "utf-8")
         done = run_tests(checkout, "-n0", "--exitfirst", broken.test)
     if done.returncode == pytest.ExitCode.OK:
@@ -86,7 +81,7 @@ def main() -> int:
     if not breaks:
         parser.error("no break has such a name")
 
-    intact = run_tests(_ROOT, f"-n{options.jobs}", *dict.fromkeys(broken.test for broken in breaks))
+    intact = run_tests(ROOT, f"-n{options.jobs}", *dict.fromkeys(broken.test for broken in breaks))
     if intact.returncode != pytest.ExitCode.OK:
         print(intact.stdout, intact.stderr, "The tests must pass before anything is broken.", sep="\n")
         return 1
