@@ -2,7 +2,7 @@
 
 The real `go` downloads each such module with the settings of its file. The node must send the path to no other server
 than that command does. Each commit also has a new public module, whose owner's name begins like the private one. The
-node must prefetch those, although the README mentions GOPRIVATE and github.com.
+node must prefetch those, although the README mentions GOPRIVATE and github.com, and has links to them.
 
 The last fetch also brings the first private module of the project's own owner. No file names that, and no server may
 hear of it.
@@ -41,7 +41,17 @@ _PATTERNS: Final = {
     "accounts": ("github.com/", "ORG-*", "github.com/ORG-labs"),
     "host": ("git.", "ORG.example", "git.ORG.example"),
     "domain": ("*.", "ORG.example", "git.ORG.example"),
+    "any account": ("github.com/", "*/PRIVATE*", "github.com/ORGfans"),  # The public module has the same owner.
+    "bitbucket.org": ("", "bitbucket.org", "bitbucket.org/ORG"),
+    "gitlab.com": ("", "gitlab.com", "gitlab.com/ORG"),
+    "codeberg.org/*": ("codeberg.org/", "*", "codeberg.org/ORG"),
 }
+_WHOLE_HOSTS: Final = (
+    "bitbucket.org",
+    "gitlab.com",
+    "codeberg.org/*",
+)  # A second use would hide a miss of the first.
+_KNOWN_HOSTS: Final = ("github.com/", "bitbucket.org/")  # `go` knows that they use Git.
 
 
 class Place(StrEnum):
@@ -93,13 +103,16 @@ class _Change:
 
 
 def generate_plan(seed: int) -> Plan:
-    """Return a plan that has every file and every place."""
+    """Return a plan that has every file, place and pattern."""
     rng = random.Random(seed)
     files = rng.sample(list(LANGUAGES), len(LANGUAGES))
     owners = []
-    for file, place in zip(files, cycle(Place)):
+    reusable = [pattern for pattern in _PATTERNS if pattern not in _WHOLE_HOSTS]
+    patterns = [*_PATTERNS, *rng.choices(reusable, k=len(files) - len(_PATTERNS))]
+    rng.shuffle(patterns)
+    for file, place, pattern in zip(files, cycle(Place), patterns):
         syntax = rng.choice(list(LANGUAGES[file].syntaxes))
-        owners.append(Owner(place, file, syntax, rng.choice(list(_PATTERNS)), rng.choice(_VARIABLES)))
+        owners.append(Owner(place, file, syntax, pattern, rng.choice(_VARIABLES)))
     return Plan(owners, READMES[seed % len(READMES)], is_warm=rng.random() < 0.5)
 
 
@@ -108,7 +121,7 @@ async def play_plan(plan: Plan) -> Verdict:
     async with open_office(_LAYOUT) as office:
         changes = [_publish(office, owner, number) for number, owner in enumerate(plan.owners)]
         allowed = await _download_with_go_alone(office, changes)
-        laptop = await _set_up(office, plan)
+        laptop = await _set_up(office, plan, changes)
         await _deliver(office, laptop, changes)
         await office.pause(_PREPARATION_DURATION)
         requests = office.servers.take_private_paths()
@@ -126,8 +139,9 @@ async def play_plan(plan: Plan) -> Verdict:
 
 def _publish(office: Office, owner: Owner, number: int) -> _Change:
     organization = f"newco{number:02}"
-    head, tail, prefix = (part.replace("ORG", organization) for part in _PATTERNS[owner.pattern])
-    suffix = "" if prefix.startswith("github.com/") else ".git"
+    names = {"ORG": organization, "PRIVATE": f"private{number:02}"}
+    head, tail, prefix = (_fill_in(part, names) for part in _PATTERNS[owner.pattern])
+    suffix = "" if prefix.startswith(_KNOWN_HOSTS) else ".git"
     private = office.project.publish(ModuleVersion(f"{prefix}/private{number:02}{suffix}", "v1.0.0"))
     public = office.project.publish(ModuleVersion(f"github.com/{organization}fans/public{number:02}", "v1.0.0"))
     words = {"NAME": owner.variable, "PATTERN": head + tail, "HEAD": head, "TAIL": tail, "FILE": owner.file}
@@ -152,13 +166,13 @@ async def _download_with_go_alone(office: Office, changes: Sequence[_Change]) ->
     return allowed
 
 
-async def _set_up(office: Office, plan: Plan) -> Laptop:
+async def _set_up(office: Office, plan: Plan, changes: Sequence[_Change]) -> Laptop:
     """Return a laptop whose node knows the project."""
     project = office.project
     project.required.append(project.publish_new("public"))
-    office.servers.git.commit(
-        project.directory.name, project.importing(project.required) | {"README.md": plan.readme}
-    )
+    links = "".join(f"- [A library](https://{change.public.path})\n" for change in changes)
+    readme = {"README.md": plan.readme + links}
+    office.servers.git.commit(project.directory.name, project.importing(project.required) | readme)
     laptop = office.add_laptop("ada")
     for step in "clone", *["fill"] * plan.is_warm, "on", "build":
         await laptop.play(step)

@@ -82,9 +82,13 @@ LANGUAGES: Final = {
     for file in language.files
 }
 
-# Each mentions the variable beside the host of the public modules, and names none of their owners.
+_LOGIN: Final = "git config url.git@github.com:.insteadOf https://github.com/"
+_LINKS: Final = "\n## Built with\n\n"
+# Each mentions the variable beside the host of the public modules. Links to those modules follow at its end.
 READMES: Final = (
-    "# App\n\nSome of our modules on github.com are private, so set GOPRIVATE before you build.\n",
-    "# App\n\nRun `go env -w GOPRIVATE=github.com/YOUR-ORG`, and log in at https://github.com/login.\n",
-    "# App\n\n    export GOPRIVATE=github.com/<org>/*\n    git config url.git@github.com:.insteadOf https://github.com/\n",
+    f"# App\n\nSome of our modules on github.com are private, so set GOPRIVATE before you build.\n{_LINKS}",
+    f"# App\n\nRun `go env -w GOPRIVATE=github.com/YOUR-ORG`, and log in at https://github.com/login.\n{_LINKS}",
+    f"# App\n\n    export GOPRIVATE=github.com/<org>/*\n    {_LOGIN}\n{_LINKS}",
+    "# App\n\nSet GOPRIVATE first:\n\n```sh\ngo env -w GOPRIVATE=github.com/elsewhere\n```\n\nThe app uses:\n\n",
+    f"# App\n\n## Setup\n\nIf all else fails, try `GOPRIVATE=*` or `GONOSUMDB=github.com`.\n{_LINKS}",
 )

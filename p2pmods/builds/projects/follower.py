@@ -254,14 +254,22 @@ class Follower:
             if directory not in changed:
                 unchecked.discard(directory)
 
-        projects = {project.directory: project for project in self._projects.all()}
+        projects = {project.directory: project for project in self._to_follow()}
         for directory in self._followed.copy().keys() - projects.keys():  # resting or removed
             del self._followed[directory]
         stuck = self._reader.stuck()
         self._poller.visit_all([name for name in projects if name not in stuck], poll)
         return changed.copy()
 
+    def _to_follow(self) -> list[KnownProject]:
+        """A resting project is read once more if an earlier release's search would withhold paths for good."""
+        outdated = [item for item in self._projects.known() if item.committed.is_outdated and item.scripted]
+        resting = [item for item in outdated if self._projects.is_resting(item) and not item.missing_since]
+        return [*self._projects.all(), *resting]
+
     def _is_as_saved(self, project: KnownProject) -> bool:
+        if project.committed.is_outdated:
+            return False
         if project.problem or not (saved := self._projects.stamps.get(project.directory)):
             return False
         return _Watch(watched_files(project.directory, project.modes), time.time_ns()).digest(project.modes) == saved
@@ -279,7 +287,7 @@ class Follower:
         return project.listed, project.build, project.problem, project.location, is_missing
 
     def _read_trees(self, changed: set[str], unchecked: set[str], deadline: float) -> None:
-        projects = {project.directory: project for project in self._projects.all() if project.directory in changed}
+        projects = {project.directory: project for project in self._to_follow() if project.directory in changed}
         shared = _Pass(self.environ, self._find_go)
 
         def read(directory: str) -> None:
@@ -353,7 +361,7 @@ class Follower:
             followed = self._followed.copy()
             checkouts = {name: item.checkout for name, item in followed.items() if item.checkout is not None}
             due: dict[str, list[tuple[KnownProject, Checkout]]] = {}
-            for project in self._projects.all():
+            for project in self._to_follow():
                 name = project.directory
                 if name in checkouts and followed[name].commits is None and project.problem != NOT_RESPONDING:
                     due.setdefault(project.repository, []).append((project, checkouts[name]))
@@ -413,6 +421,10 @@ class Follower:
         def patterns_for(mentions: Mentions, needed: tuple[Need, ...]) -> frozenset[str]:
             return mentions.patterns_for(need.path for need in needed)
 
+        @cache
+        def spelled_for(mentions: Mentions, needed: tuple[Need, ...]) -> frozenset[str]:
+            return mentions.spelled_for(need.path for need in needed)
+
         for project in projects:
             if (in_tree := in_trees.get(project.directory)) is None:
                 continue
@@ -420,7 +432,8 @@ class Follower:
             mentions = Mentions.union([in_tree, found.mentions])
             lists = project.listed, found.fetched, found.rest
             scripted = found.committed.scripted.union(*(patterns_for(mentions, needed) for needed in lists))
-            committed = replace(found.committed, scripted=scripted)
+            spelled = found.committed.spelled.union(*(spelled_for(mentions, needed) for needed in lists))
+            committed = replace(found.committed, scripted=scripted, spelled=spelled)
             self._projects.update_commits(project.directory, found.fetched, found.rest, committed)
             self._projects.update_search(project.directory, project.listed, in_tree)
 

@@ -14,7 +14,6 @@ from p2pmods.builds.projects.gaps import Progress, gap_reports
 from p2pmods.builds.projects.known.known_project import UNREAD
 from p2pmods.builds.projects.retention.protections import Cause
 from p2pmods.builds.projects.review.path_review import Reason
-from p2pmods.config.values.private_lists import narrow
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.protocol.replication.needs import Need
 
@@ -297,10 +296,9 @@ def _withholding(project: KnownProject, reasons: Mapping[str, str]) -> WithheldR
         return None
     reason = min(reasons.values(), key=[*Reason, _UNKNOWN, _UNFOLLOWABLE].index)
     paths = sorted(path for path in reasons if reasons[path] == reason)
-    patterns = set[str]()
-    if reason in (Reason.SCRIPT, Reason.CLONED):
-        scripted = [narrow(Patterns(text)) for text in sorted(project.scripted)]
-        patterns = {next((str(item) for item in scripted if item.matches(path)), path) for path in paths}
+    suggestions = _suggestions(project, paths, reason)
+    paths = list(suggestions) or paths
+    patterns = set(suggestions.values())
     return {
         "directory": project.directory,
         "paths": len(paths) if patterns else len(reasons),
@@ -308,6 +306,16 @@ def _withholding(project: KnownProject, reasons: Mapping[str, str]) -> WithheldR
         "reason": reason,
         "patterns": sorted(patterns)[:MAX_PATTERNS],
     }
+
+
+def _suggestions(project: KnownProject, paths: Sequence[str], reason: str) -> dict[str, str]:
+    """Return a pattern for those `paths` that have one. None is guessed, because a pattern turns off verification."""
+    if reason not in (Reason.SCRIPT, Reason.CLONED):
+        return {}
+    suggestions = {path: path for path in paths} if reason == Reason.CLONED else {}
+    for pattern in sorted(project.spelled, reverse=True):
+        suggestions |= dict.fromkeys(filter(Patterns(pattern).matches, paths), pattern)
+    return dict(sorted(suggestions.items()))
 
 
 def _counts(items: Sequence[ProjectReport | RepositoryReport], ready: int, resting: int) -> ProjectCounts:

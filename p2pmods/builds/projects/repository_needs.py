@@ -269,6 +269,7 @@ class Round:
             _union(old),
             scripted=project.committed.scripted if outcome.problems else frozenset(),
             unsearched=frozenset(unsearched),
+            spelled=project.committed.spelled if outcome.problems else frozenset(),
         )
         return CommitNeeds(
             _union(fetched)[:MAX_NEEDS], _union(rests)[:MAX_REST], committed, Mentions.union(mentions), outcome

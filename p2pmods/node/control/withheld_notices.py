@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 MAX_ASSIGNMENTS_LENGTH: Final = 900  # The dashboard would cut a longer command short, which could drop patterns.
 _CAUSES: Final = {
-    "script": "a file in the project mentions its owner and GOPRIVATE, so it may be private",
+    "script": "a file in the project suggests that GOPRIVATE covers it or its owner, so it may be private",
     "cloned": "`go` has cloned it, so it may be private",
     "owner": "it has the same owner as a project or a cloned module, so it may be private",
     "vendored": "a vendored build does not show which modules are private",
@@ -56,12 +56,11 @@ def _text(name: str, item: WithheldReport) -> str:
 
 
 def _hint(item: WithheldReport, values: GoValues) -> str:
-    if item["patterns"]:
-        advice = f"if these paths are private and come from Git, {_pattern_advice(item, values)}"
-        if item["reason"] != "script":
-            return advice
+    if item["reason"] == "script":
         release = suggest(command_line("get", f"{item['example']}@latest"))
-        return f"{advice}; for a public one, run `{release}`"
+        return f"{_private_advice(item, values)}; for a public one, run `{release}`"
+    if item["patterns"]:
+        return _private_advice(item, values)
     add = _project_command("projects add", item)
     match item["reason"]:
         case "unknown":
@@ -71,6 +70,12 @@ def _hint(item: WithheldReport, values: GoValues) -> str:
         case "no_proxy_known":
             return f"once GOPROXY names the proxy for your private modules, run {add}, which sends their paths there"
     return f"once GOPRIVATE covers all your private modules, run {add}, which treats the others as public"
+
+
+def _private_advice(item: WithheldReport, values: GoValues) -> str:
+    if item["patterns"]:
+        return f"if these paths are private and come from Git, {_pattern_advice(item, values)}"
+    return "if these paths are private, add your own pattern for them to GOPRIVATE"
 
 
 def _pattern_advice(item: WithheldReport, values: GoValues) -> str:

@@ -155,6 +155,17 @@ async def test_suggested_patterns_keep_the_old_ones_and_end_the_notice(world, cl
     assert world.request_count(SECRET.path) == 0
 
 
+async def test_no_pattern_is_suggested_for_a_computed_value(world, cluster):
+    node = await cluster.start("ann", replicate="own", mesh=False)
+    write_files(world.directory / "shop", {"Makefile": "HOST = corp.example\nexport GOPRIVATE = $(HOST)/lib\n"})
+    await add_project(world, node, world.publish(SECRET), action="use")
+    text, command = await wait_notice(node, "script")
+    assert SECRET.path in text
+    assert command == ["p2pmods", "get", f"{SECRET.path}@latest"]
+    [project] = (await node.control("GET", "projects"))["projects"]
+    assert project["withholding"]["patterns"] == []
+
+
 @pytest.mark.parametrize(
     ("exported", "advice"),
     [("old.example", "`export GOPRIVATE="), ("old.example," * 100, f"add to GOPRIVATE: {SECRET.path}")],

@@ -56,6 +56,8 @@ class Committed:
     old: tuple[Need, ...] = ()  # those of the `rest` that only old releases need, or only go.work.sum lists
     scripted: frozenset[str] = frozenset()  # as in `PrivacyHints`, for all needs and from the commits too
     unsearched: frozenset[str] = frozenset()  # the paths that only commits need whose search is incomplete
+    spelled: frozenset[str] = frozenset()  # as in `PrivacyHints`, for all needs and from the commits too
+    is_outdated: bool = False  # An earlier release has found `scripted`, by other rules.
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +110,11 @@ class KnownProject:
     def scripted(self) -> frozenset[str]:
         """The patterns of the needed owners that its working tree or its commits mention."""
         return self.hints.scripted | self.committed.scripted
+
+    @property
+    def spelled(self) -> frozenset[str]:
+        """The patterns for its needs that a value in its working tree or its commits spells out."""
+        return self.hints.spelled | self.committed.spelled
 
     def has_searched_for(self, paths: Iterable[str]) -> bool:
         """Return whether its working tree has been searched since it began to need `paths`."""

@@ -39,7 +39,8 @@ class Search(IntEnum):
 class PrivacyHints:
     """The `owners` of a project's modules and Git remotes. Unless the result `is_complete`, there may be more.
 
-    `scripted` has a pattern for each owner in its go.sum that the `search` of its working tree has found mentioned.
+    `scripted` has a pattern for each owner in its go.sum that the `search` of its working tree has found mentioned,
+    and for each other path that it has found matched. `spelled` has those patterns for them that a value spells out.
     """
 
     owners: frozenset[str] = frozenset()
@@ -47,6 +48,7 @@ class PrivacyHints:
     is_vendored: bool = False
     is_complete: bool = False
     search: Search = Search.PENDING
+    spelled: frozenset[str] = frozenset()
 
     @property
     def overall_search(self) -> Search:
@@ -55,7 +57,10 @@ class PrivacyHints:
 
     def after_search(self, mentions: Mentions, paths: Iterable[str]) -> PrivacyHints:
         search = Search.COMPLETE if mentions.is_complete else Search.INCOMPLETE
-        return replace(self, scripted=mentions.patterns_for(paths), search=search)
+        paths = set(paths)
+        return replace(
+            self, scripted=mentions.patterns_for(paths), spelled=mentions.spelled_for(paths), search=search
+        )
 
 
 def read_hints(directory: Path, location: Location) -> PrivacyHints:

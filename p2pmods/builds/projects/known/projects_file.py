@@ -164,6 +164,7 @@ def _to_json(saved: Saved) -> dict[str, Any]:
             "vendored": project.hints.is_vendored,
             "owners": sort(project.hints.owners),
             "scripted_private": ",".join(sort(project.scripted)),
+            "spelled_private": None if project.committed.is_outdated else sort(project.spelled),
             "problem": project.problem,
             "stamp": saved.stamps.get(project.directory, ""),
             "rest": rests.setdefault(texts[id(project.rest)], len(rests)),
@@ -247,8 +248,11 @@ def _parse(journal: Path, saved: Any) -> Saved:
         is_confirmed = bool(item.get("settings_confirmed"))
         scripted = decode_paths(tuple(filter(None, str(item.get("scripted_private", "")).split(","))))
         rest = rests[item["rest"]] if "rest" in item else ()
-        # An earlier release has searched no commit.
-        unsearched = decode_paths(tuple(item["unsearched"])) if "unsearched" in item else paths_in(fetched, rest)
+        spelled = decode_paths(tuple(item.get("spelled_private") or ()))
+        # An earlier release's search has missed some patterns, so it counts only for what it has found.
+        is_outdated = item.get("spelled_private") is None
+        search = Search.PENDING if is_outdated else Search.__members__.get(str(item.get("search")), Search.PENDING)
+        unsearched = paths_in(fetched, rest) if is_outdated else decode_paths(tuple(item["unsearched"]))
         return KnownProject(
             str(item["directory"]),
             float(item["at"]),
@@ -277,7 +281,8 @@ def _parse(journal: Path, saved: Any) -> Saved:
                 scripted=scripted,
                 is_vendored=bool(item.get("vendored")),
                 is_complete=bool(item.get("hints_complete")),
-                search=Search.__members__.get(str(item.get("search")), Search.PENDING),
+                search=search,
+                spelled=spelled,
             ),
             checked_out_at=float(item.get("checked_out_at", 0)),
             location=location,
@@ -289,6 +294,8 @@ def _parse(journal: Path, saved: Any) -> Saved:
                 rests[item["old"]] if "old" in item else (),
                 scripted,
                 unsearched,
+                spelled,
+                is_outdated,
             ),
         )
 

@@ -715,7 +715,9 @@ def _with_search(hints: PrivacyHints, project: KnownProject, mentions: Mentions)
     searched = hints.after_search(mentions, (need.path for need in project.listed))
     if mentions.is_complete:
         return searched
-    return replace(searched, scripted=searched.scripted | project.hints.scripted, search=project.hints.search)
+    last = project.hints
+    scripted, spelled = searched.scripted | last.scripted, searched.spelled | last.spelled
+    return replace(searched, scripted=scripted, spelled=spelled, search=last.search)
 
 
 def _with_earlier(needs: Needs, project: KnownProject) -> Needs:

@@ -16,15 +16,14 @@ from p2pmods.base.errors import UserError
 from p2pmods.builds.projects.mentions.file_text import (
     MAX_TEXT_SIZE,
     MAX_TOTAL_TEXT_SIZE,
-    VARIABLES,
     decode,
     included_files,
-    is_changelog,
     is_skipped,
     mentions_in,
     text_with_variable,
 )
 from p2pmods.builds.projects.mentions.owners import NOT_SEARCHED, Mentions
+from p2pmods.builds.projects.mentions.values import VARIABLES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -173,11 +172,11 @@ class CommitSearch:
             room = MAX_TOTAL_TEXT_SIZE
             for path, text in texts.items():
                 others = [decode(included.get(f"{commit}:{name}", b"")) for name in includes[path]]
-                whole = "\n".join(filter(None, [text, *others]))
-                room -= len(whole)
+                included_text = "\n".join(filter(None, others))
+                room -= len(text) + len(included_text)
                 if room < 0:
                     return Mentions.union([*results, NOT_SEARCHED])
-                results.append(find_mentions(whole, is_changelog=is_changelog(path)))
+                results.append(find_mentions(path, text, included_text))
             return Mentions.union(results)
 
         return await trio.to_thread.run_sync(combine)

@@ -1,34 +1,34 @@
 """Finds the owners in the text of one file, which is untrusted. Nothing here does I/O.
 
-Finding too few owners leaks a path, and finding too many stops the prefetching of public modules. So every owner that
-is spelled out counts, except in a reference to a module version, which is never a pattern. A lone word such as `acme`
-counts only if the file seems to assemble its patterns from parts, as in `github.com/$(ORG)`.
+Finding too few owners leaks a path, and finding too many stops the prefetching of public modules. In the passages
+that `passages.py` chooses, every owner that is spelled out counts, except in a reference to a module version, which
+is never a pattern. A lone word such as `acme` counts only if the file seems to assemble its patterns from parts, as
+in `github.com/$(ORG)`.
 """
 
 from __future__ import annotations
 
 import posixpath
 import re
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from p2pmods.builds.projects.mentions.owners import OPEN_DOMAINS, Mentions, domain_of, owner_of
+from p2pmods.builds.projects.mentions.owners import OPEN_DOMAINS, Mentions, domain_of, is_too_broad, owner_of
+from p2pmods.builds.projects.mentions.passages import read_values
+from p2pmods.builds.projects.mentions.values import MAX_PATTERN_LENGTH, VARIABLE, VARIABLES
+from p2pmods.config.values.team_patterns import OPEN_HOSTS
 
-VARIABLES: Final = ("GOPRIVATE", "GONOPROXY", "GONOSUMDB")
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
 HEAD_SIZE: Final = 8000  # Bytes that decide whether a file is binary, as in Git.
 MAX_TEXT_SIZE: Final = 4 << 20  # Bytes. A larger file that contains a variable counts as not searched.
 MAX_TOTAL_TEXT_SIZE: Final = 16 << 20  # characters in all files of one tree that contain a variable
 MAX_INCLUDES: Final = 20  # in one file
 _UTF16_MARKS: Final = (b"\xff\xfe", b"\xfe\xff")
 _LOWERCASE_VARIABLES: Final = tuple(name.lower().encode() for name in VARIABLES)
-_ANY_VARIABLE: Final = "|".join(VARIABLES)
-# Windows ignores the case of a variable, but `argoPrivateKey` is none.
-_VARIABLE: Final = re.compile(rf"{_ANY_VARIABLE}|(?i:(?<![a-z])(?:{_ANY_VARIABLE})(?![a-z]))")
 _CHANGELOG: Final = re.compile(r"(?i)(change|history|news|release).*\.(md|rst|txt|adoc)|changelog|changes|news")
 _PATH: Final = re.compile(r"[\w.~/-]++")
 _VERSION_AFTER_PATH: Final = re.compile(r"[`\])]{0,2}(?:@(?:v?\d|latest)| (?:from v?|to v?|v)\d++\.\d)")
-_PLAIN_ASSIGNMENT: Final = re.compile(
-    rf"""(?:{_ANY_VARIABLE})[ \t:=?"']++(?:[\w-]++\.[\w.-]++/[\w./*-]++,?)++(?<!,)["']?(?:\s*+$| ++[\w#&])"""
-)
 _INCLUDE: Final = re.compile(
     r"(?:\b(?:s?include|source(?:_env)?|dotenv|env_file|load|cat)\b|(?<![^\s(])(?:<|\.(?= )))(.{1,200})"
 )
@@ -41,18 +41,19 @@ _ADDRESS: Final = re.compile(r"([a-z0-9*?.-]++)(?=(?:(?::\d++)?[/:]([\w*?.~-]*+)
 _OPEN_ENDED_DOMAIN: Final = re.compile(r"[*}]\.[a-z]{2}|[a-z]\.[*{]")
 _WORD: Final = re.compile(r"[a-z0-9][\w.-]*+")
 _GLOB_VALUE: Final = re.compile(r"""[=:'"(,{][ \t]?([a-z0-9][\w-]{1,80}+\*)(?!\*)""")  # as in `ORG = acme-*`
+# A pattern for all accounts on a host, such as `gitlab.com` or `github.com/*/internal-*`. A URL is none.
+_ALL_ACCOUNTS: Final = re.compile(
+    rf"(?<![\w.@/])(?<!\w-)(?:{'|'.join(map(re.escape, OPEN_HOSTS))})"
+    r"(?:/\*++(?:/[\w.*?~-]{1,80}+){0,5}+)?+/?+(?![.:]?[\w/-]|(?<=/)[$<{%\[(?])"
+)
+_ANY_ACCOUNT: Final = re.compile(r"(?<![\w.*/-])(?:\*/){1,2}+(\*?+[a-z_-][\w.*-]*+)")  # as in `REPOS = */internal-*`
 _COMMON_ENDINGS: Final = ("com", "org", "net", "io")  # `*.com` says nothing about an owner.
 _MIN_GLOB_LETTERS: Final = 2  # Neither does `github.com/*` or `*.*`.
-_MAX_NAME_LENGTH: Final = 200
 
 
 def is_skipped(path: str) -> bool:
     """Return whether a file is the code of a dependency, which sets nothing for this project."""
     return "/node_modules/" in f"/{path}" or (path.endswith(".go") and "/vendor/" in f"/{path}")
-
-
-def is_changelog(path: str) -> bool:
-    return bool(_CHANGELOG.fullmatch(posixpath.basename(path)))
 
 
 def is_binary(content: bytes) -> bool:
@@ -84,7 +85,7 @@ def text_with_variable(content: bytes) -> str:
     if not any(name in lowercase for name in _LOWERCASE_VARIABLES):  # This is much faster than the expression.
         return ""
     text = decode(content)
-    return text if _VARIABLE.search(text) else ""
+    return text if VARIABLE.search(text) else ""
 
 
 def included_files(path: str, text: str) -> list[str]:
@@ -92,25 +93,26 @@ def included_files(path: str, text: str) -> list[str]:
 
     All paths are relative to the top of the tree.
     """
-    if _has_only_plain_values(text):
+    reading = read_values(path, text)
+    if reading.is_decided:
         return []
-    words = (word for rest in _INCLUDE.findall(text) for word in _PATH.findall(rest))
+    words = (word for rest in _INCLUDE.findall(reading.passages) for word in _PATH.findall(rest))
     names = dict.fromkeys(word.lstrip("/") for word in words if not word.endswith((".go", ".mod", ".sum", ".md")))
     likely = sorted(names, key=lambda name: "." not in name)[:MAX_INCLUDES]
     bases = posixpath.dirname(path), ""
     return sorted({posixpath.normpath(posixpath.join(base, name)) for name in likely for base in bases})
 
 
-def _has_only_plain_values(text: str) -> bool:
-    """Return whether each variable is followed by its whole value, as in `GOPRIVATE=github.com/acme`."""
-    lines = filter(_VARIABLE.search, text.splitlines())
-    return all(len(_PLAIN_ASSIGNMENT.findall(line)) == len(_VARIABLE.findall(line)) for line in lines)
+def mentions_in(path: str, text: str, included: str = "") -> Mentions:
+    """Return what the file at `path` mentions. `included` is the text of its `included_files`."""
+    reading = read_values(path, text)
+    is_changelog = bool(_CHANGELOG.fullmatch(posixpath.basename(path)))
+    lines = _relevant_lines(f"{reading.passages}\n{included}", is_changelog=is_changelog)
+    in_passages = _owners_in("\n".join(lines), may_be_assembled=not reading.is_decided)
+    return Mentions.union([Mentions.of_patterns(reading.patterns), in_passages])
 
 
-def mentions_in(text: str, *, is_changelog: bool = False) -> Mentions:
-    """Return the owners in a text. A changelog names every dependency sooner or later, so little of it counts."""
-    may_be_assembled = not _has_only_plain_values(text)
-    text = "\n".join(_relevant_lines(text, is_changelog=is_changelog))
+def _owners_in(text: str, *, may_be_assembled: bool) -> Mentions:
     text = _ESCAPE.sub(" ", text).replace("\\", "").lower()
     with_wildcards = _EXPANSION.sub("*", text)
     names, globs = set[str](), set[str]()
@@ -131,15 +133,26 @@ def mentions_in(text: str, *, is_changelog: bool = False) -> Mentions:
             globs.update(f"*/{glob}" for glob in _GLOB_VALUE.findall(text))
     if _OPEN_ENDED_DOMAIN.search(with_wildcards):
         names.update(f"{word}." for word in words)
-    return Mentions.union([Mentions(frozenset(names - {""}), frozenset(globs))])
+    patterns = _patterns_across_accounts(text, may_be_assembled=may_be_assembled and has_host_without_account)
+    return Mentions(frozenset(names - {""}), frozenset(globs), patterns=frozenset(patterns))
+
+
+def _patterns_across_accounts(text: str, *, may_be_assembled: bool) -> Iterator[str]:
+    patterns = {pattern.rstrip(".") for pattern in _ALL_ACCOUNTS.findall(text)}
+    if may_be_assembled:
+        patterns.update(f"*/*/{name}" for name in _ANY_ACCOUNT.findall(text))
+    return (pattern for pattern in patterns if len(pattern) <= MAX_PATTERN_LENGTH and not is_too_broad(pattern))
 
 
 def _relevant_lines(text: str, *, is_changelog: bool) -> list[str]:
-    """Keep each line with a variable whole, and also the next one, which may continue it."""
+    """Keep each line with a variable whole, and also the next one, which may continue it.
+
+    A changelog names every dependency sooner or later, so none of its other lines count.
+    """
     lines = []
     follows_variable = False
     for line in text.splitlines():
-        has_variable = bool(_VARIABLE.search(line))
+        has_variable = bool(VARIABLE.search(line))
         kept = _BARE_HOST.sub("", line) if _LOGIN.search(line) and not has_variable else line
         if has_variable or follows_variable:
             lines.append(kept)
@@ -156,7 +169,7 @@ def _unless_versioned(word: re.Match[str]) -> str:
 
 def _owner_at(host: str, account: str) -> str:
     """Return what `host/account` stands for in `Mentions`, or "". Either part may have wildcards."""
-    if len(host) + len(account) > _MAX_NAME_LENGTH:
+    if len(host) + len(account) > MAX_PATTERN_LENGTH:
         return ""
     if "." not in host:
         return f"/{account}" if host == "*" and account.replace("-", "").isalnum() else ""
@@ -169,4 +182,4 @@ def _owner_at(host: str, account: str) -> str:
 
 
 def _words(text: str) -> set[str]:
-    return {word.rstrip(".-") for word in _WORD.findall(text) if len(word) <= _MAX_NAME_LENGTH}
+    return {word.rstrip(".-") for word in _WORD.findall(text) if len(word) <= MAX_PATTERN_LENGTH}

@@ -26,16 +26,15 @@ from p2pmods.builds.projects.mentions.file_text import (
     HEAD_SIZE,
     MAX_TEXT_SIZE,
     MAX_TOTAL_TEXT_SIZE,
-    VARIABLES,
     decode,
     included_files,
     is_binary,
-    is_changelog,
     is_skipped,
     mentions_in,
     text_with_variable,
 )
 from p2pmods.builds.projects.mentions.owners import NOT_SEARCHED, Mentions
+from p2pmods.builds.projects.mentions.values import VARIABLES
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -225,7 +224,7 @@ class _Search:
         if self._text_left < 0:
             self.results.append(NOT_SEARCHED)
         else:
-            self.results.append(mentions_in("\n".join(texts), is_changelog=is_changelog(path)))
+            self.results.append(mentions_in(path, text, "\n".join(texts[1:])))
 
 
 def _is_link(entry: os.DirEntry[str]) -> bool:

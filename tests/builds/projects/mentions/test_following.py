@@ -74,10 +74,29 @@ async def test_results_survive_a_restart_and_an_earlier_releases_count_until_the
     saved = json.loads((desk.home / "projects.json").read_text())
     [item] = saved["projects"]
     assert (item["scripted_private"], item["hints_complete"]) == ("corp.example", True)
-    for key in "search", "unsearched", "confirmed_paths", "has_run_get":
+    for key in "search", "unsearched", "confirmed_paths", "has_run_get", "spelled_private":
         del item[key]
     item["scripted_private"] = "*.old.example"
     write_files(desk.home, {"projects.json": json.dumps(saved)})
     [upgraded] = Projects(desk.home, time.time, QUICK).all()
     assert (upgraded.hints.search, upgraded.scripted) == (Search.PENDING, {"*.old.example"})
     assert SECRET in upgraded.committed.unsearched
+
+
+@pytest.mark.parametrize("is_resting", [False, True])
+async def test_an_earlier_releases_result_is_replaced(desk, is_resting):
+    desk.start(module(1) | WITH_SECRET | SCRIPT)
+    await desk.follower.check()
+    saved = json.loads((desk.home / "projects.json").read_text())
+    [item] = saved["projects"]
+    assert item.pop("spelled_private") == ["corp.example"]
+    item |= {"scripted_private": "github.com/linked", "added": False, "at": 1 if is_resting else item["at"]}
+    write_files(desk.home, {"projects.json": json.dumps(saved)})
+    projects = Projects(desk.home, time.time, QUICK)
+    [before] = projects.known()
+    assert (before.hints.search, before.scripted, before.spelled) == (Search.PENDING, {"github.com/linked"}, set())
+    await follower.Follower(projects, desk.follower.environ, QUICK).check()
+    restarted = Projects(desk.home, time.time, QUICK)
+    [after] = restarted.known()
+    assert (after.hints.search, after.scripted, after.spelled) == (Search.COMPLETE, *2 * [{"corp.example"}])
+    assert restarted.is_resting(after) == is_resting

@@ -74,6 +74,11 @@ CASES = {
     "large text": ({"data.csv": "a" * (MAX_TEXT_SIZE + 1), "x": SETTING}, {CORP}),
 }
 
+HOSTILE_UNITS = [
+    *("$(", "{{", "a", "a.", "a/", "*", "*a.b*,", "%", "[", "GOPRIVATE=", "a.b/c,", "include ", " ", ":1", "`", '"'),
+    *("\nimport (", "\n", "\n## a", "\n---", "\n// GOPRIVATE:\n", "[a](", "*/", "gitlab.com/*/*"),
+]
+
 
 def write(directory, files):
     for name, content in files.items():
@@ -208,10 +213,9 @@ async def test_search_survives_the_deletion_of_its_first_commit(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "unit", ["$(", "{{", "a", "a.", "a/", "*", "*a.b*,", "%", "[", "GOPRIVATE=", "a.b/c,", "include ", " ", ":1"]
-)
-def test_hostile_text_is_searched(unit):
+@pytest.mark.parametrize("name", ["x.go", "x.md"])
+@pytest.mark.parametrize("unit", HOSTILE_UNITS)
+def test_hostile_text_is_searched(unit, name):
     text = f"{SETTING}GONOSUMDB={unit * ((1 << 18) // len(unit))}"
-    assert len(included_files("x", text)) <= 40
-    assert mentions_in(text).patterns_for(PATHS) == {CORP}
+    assert len(included_files(name, text)) <= 40
+    assert mentions_in(name, text).patterns_for(PATHS) == {CORP}
