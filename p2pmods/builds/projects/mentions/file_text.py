@@ -35,6 +35,8 @@ _INCLUDE: Final = re.compile(
 # A line that logs in to a whole host, which says nothing about the accounts there.
 _LOGIN: Final = re.compile(r"(?i)insteadof|\bmachine \S+ login\b")
 _BARE_HOST: Final = re.compile(rf"""(?:{"|".join(map(re.escape, OPEN_DOMAINS))})[/:]?(?=["'\s]|\.[Ii]nstead|$)""")
+# These look like owners, but are directories such as `$(GOPATH)/pkg`, and links to Go's own documentation.
+_NO_OWNER: Final = re.compile(r"\$[({]?(?:gopath|home|pwd|\w{0,40}dir)[)}]?(?=/)|https://github\.com/golang/go/")
 _ESCAPE: Final = re.compile(r"\\[nrt]")
 _EXPANSION: Final = re.compile(r"\$[({]\w{1,80}[)}]|\$\w++|\$?\{\{[^{}\n]{1,80}\}\}|%\w++%|%s|\[[\w^-]{1,40}\]")
 _ADDRESS: Final = re.compile(r"([a-z0-9*?.-]++)(?=(?:(?::\d++)?[/:]([\w*?.~-]*+)(\{?))?)")
@@ -94,7 +96,7 @@ def included_files(path: str, text: str) -> list[str]:
     All paths are relative to the top of the tree.
     """
     reading = read_values(path, text)
-    if reading.is_decided:
+    if not reading.is_computed:
         return []
     words = (word for rest in _INCLUDE.findall(reading.passages) for word in _PATH.findall(rest))
     names = dict.fromkeys(word.lstrip("/") for word in words if not word.endswith((".go", ".mod", ".sum", ".md")))
@@ -108,12 +110,13 @@ def mentions_in(path: str, text: str, included: str = "") -> Mentions:
     reading = read_values(path, text)
     is_changelog = bool(_CHANGELOG.fullmatch(posixpath.basename(path)))
     lines = _relevant_lines(f"{reading.passages}\n{included}", is_changelog=is_changelog)
-    in_passages = _owners_in("\n".join(lines), may_be_assembled=not reading.is_decided)
+    in_passages = _owners_in("\n".join(lines), may_be_assembled=reading.is_computed)
     return Mentions.union([Mentions.of_patterns(reading.patterns), in_passages])
 
 
 def _owners_in(text: str, *, may_be_assembled: bool) -> Mentions:
     text = _ESCAPE.sub(" ", text).replace("\\", "").lower()
+    text = _NO_OWNER.sub(" ", text)
     with_wildcards = _EXPANSION.sub("*", text)
     names, globs = set[str](), set[str]()
     has_host_without_account = False

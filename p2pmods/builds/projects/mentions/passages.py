@@ -4,6 +4,7 @@ The *scope* of a variable is its file, or in Markdown its section. The first mat
 
 | In a scope                    | The passages are                                                        |
 | One value is unclear.         | the scope, and in Markdown also the other sections' assignments         |
+| One value is vague.           | the scope                                                               |
 | One value is written out.     | the paragraphs and comments that talk about a variable, without links   |
 | Only comments have variables. | those comments, and everything but the other comments                   |
 | No variable has a value.      | the scope                                                               |
@@ -37,14 +38,15 @@ _GO_IMPORTS: Final = re.compile(rf"(?m)^import\b[ \t]*+(?:\((?:{_IMPORT_LINE}\n)
 
 
 class Reading(NamedTuple):
-    """The `patterns` that a file's values spell out, and its `passages`. If it `is_decided`, those have no value."""
+    """The `patterns` that a file's values spell out, and its `passages`."""
 
     patterns: frozenset[str]
     passages: str
-    is_decided: bool
+    is_computed: bool  # A value may be assembled from parts, which may be in other files.
 
 
 def read_values(path: str, text: str) -> Reading:
+    text = text.lstrip("\N{REPLACEMENT CHARACTER}")  # That is what remains of a byte order mark.
     text = text.replace("\r\n", "\n").replace("\r", "\n")
     if path.endswith(".go"):
         text = _GO_IMPORTS.sub(_lines_with_variable, text)
@@ -58,13 +60,13 @@ def read_values(path: str, text: str) -> Reading:
         patterns.update(value.patterns)
         scopes[outline.scope_of(line)].append((line, value.kind))
     if len(variables) > MAX_VARIABLES:
-        return Reading(frozenset(patterns), text, is_decided=False)
+        return Reading(frozenset(patterns), text, is_computed=True)
 
     searched, remarks = set[int](), set[int]()
     for scope, found in scopes.items():
         kinds = {kind for _, kind in found}
         in_prose = [line for line, kind in found if kind is not Kind.COMPLETE and outline.is_prose[line]]
-        if Kind.UNCLEAR in kinds:
+        if Kind.UNCLEAR in kinds or Kind.VAGUE in kinds:
             searched.update(scope)
         elif kinds != {Kind.ABSENT}:
             outline.add_paragraphs(in_prose, remarks)
@@ -73,10 +75,11 @@ def read_values(path: str, text: str) -> Reading:
             searched.update(line for line in scope if not outline.is_prose[line])
         else:
             searched.update(scope)
-    if any(kind is Kind.UNCLEAR for found in scopes.values() for _, kind in found):
+    is_computed = any(kind is Kind.UNCLEAR for found in scopes.values() for _, kind in found)
+    if is_computed:
         searched.update(number for number, line in enumerate(outline.lines) if _ASSIGNMENT.match(line))
     passages = outline.text_of(searched), _LINK.sub(" ", outline.text_of(remarks - searched))
-    return Reading(frozenset(patterns), "\n".join(passages), is_decided=not searched)
+    return Reading(frozenset(patterns), "\n".join(passages), is_computed)
 
 
 def _lines_with_variable(imports: re.Match[str]) -> str:

@@ -7,7 +7,7 @@ search. So the expressions here list what is known to be harmless, and everythin
 from __future__ import annotations
 
 import re
-from enum import Enum, auto
+from enum import IntEnum, auto
 from typing import Final, NamedTuple
 
 from p2pmods.builds.projects.mentions.owners import is_too_broad, owner_of
@@ -20,6 +20,7 @@ _NAME: Final = f"(?:{'|'.join(VARIABLES)})"
 # Windows ignores the case of a variable, but `argoPrivateKey` is none.
 VARIABLE: Final = re.compile(rf"{_NAME}|(?i:(?<![a-z]){_NAME}(?![a-z]))")
 
+# What stands between a variable and its value.
 _OPERATOR: Final = re.compile(
     r"""\w*+ \\?["'`]?\]? (?:
         [ \t]*+ (?P<assignment> (?:[+?]|:{1,3})?=(?!=) )
@@ -30,12 +31,13 @@ _OPERATOR: Final = re.compile(
       | [ \t]++ (?: (?:(?:environment|env|variable|var)[ ])*+ to[ ] )?
     )
     [ \t]*+ (?: (?:\\|[>|][+-]?) \n[ \t]*+ )?  # A continuation line or a YAML block has the value.
-    (?P<quote> \\?["'`] )? ,?""",
+    (?: \\?["'`] )? ,?""",
     re.VERBOSE,
 )
+# One item of a list: the value of one of the `VARIABLES`, that of another variable, or literal text.
 _ITEM: Final = re.compile(
     rf"""(?P<inherited> \$\$?(?:env:)?{_NAME}\b | \$\$?[({{] (?:(?:shell[ ])?go[ ]env[ ])? {_NAME} [)}}] | %{_NAME}% )
-      | (?P<computed> \$\w++ | \$[({{]\w++[)}}] )
+      | \$\w++ | \$[({{]\w++[)}}]
       | (?: [\w.*?~/-] | \[[\w^-]++\] )++""",
     re.VERBOSE,
 )
@@ -51,9 +53,9 @@ _END: Final = re.compile(
     (?! {_BREAK} (?:,|{_OTHER_PATTERN}) | {_EXPANSION} )""",
     re.VERBOSE,
 )
-_PATTERN: Final = re.compile(r"(?=[^/]*[.*])[^./](?!.*(?:\.\.|//|[^/]\*\*)).*")
+# A pattern begins with a host or a wildcard, and has no ellipsis or Markdown emphasis.
+_PATTERN: Final = re.compile(r"(?=[^/]*[.*])(?![./$%])(?!.*(?:\.\.|//|[^/]\*\*)).*")
 _PLACEHOLDER: Final = re.compile(
-    r"\*[\w-]+|"  # This is an alias in YAML.
     r"your.*|x{3,}|foo|__.*|((my|our|some|example)[_-]?)?"
     r"(org|organi[sz]ation|company|user|owner|account|team|group|domain)([_-]?name)?"
 )
@@ -67,20 +69,28 @@ _WITHOUT_VALUE: Final = re.compile(
     re.VERBOSE,
 )
 _OTHER_OPERATOR: Final = re.compile(r"\w*+(?:[ \t]*+[^\w\s]{1,2}=|[:+-])")  # as in `!= command` and `:-$DEFAULT}`
-_EMPTY: Final = re.compile(r"""[ \t]*+(?:""|''|["']?none["']?)(?:[ \t]*+(?:\n|;|$)|[ ]\w)|\n(?![ \t])""")
+_EMPTY: Final = re.compile(
+    r"""[ \t]*+ (?: "" | '' | ["']?none["']? ) (?: [ \t]*+(?:\n|;|$) | [ ]\w )
+      | \n (?![ \t])
+      | ["'] (?: [}\]] | ,\n )  # The assignment is an item in a list of strings.""",
+    re.VERBOSE,
+)
+_COMPUTED_PATH: Final = re.compile(r".*/[$<{]")
+_YAML_ALIAS: Final = re.compile(r"\*[\w-]++")
 
 
-class Kind(Enum):
-    """What one occurrence of a variable says about its value."""
+class Kind(IntEnum):
+    """What one occurrence of a variable says about its value. A list has the last kind that an item has."""
 
+    ABSENT = auto()  # The variable is only read, emptied, passed on or talked about.
     COMPLETE = auto()  # The value is written out, and each of its patterns says which paths are meant.
     DESCRIBED = auto()  # The same, but in a sentence, which may go on to name more.
-    UNCLEAR = auto()  # It is computed, too broad, a placeholder, or in an unknown syntax.
-    ABSENT = auto()  # The variable is only read, emptied, passed on or talked about.
+    VAGUE = auto()  # It is written out, but has a placeholder or a pattern that is too broad.
+    UNCLEAR = auto()  # It is computed, or in an unknown syntax.
 
 
 class Value(NamedTuple):
-    """The `patterns` are those that are spelled out. An unclear value may have some too."""
+    """The `patterns` are those that are spelled out. A vague or unclear value may have some too."""
 
     kind: Kind
     patterns: tuple[str, ...] = ()
@@ -96,14 +106,16 @@ def value_after(variable: re.Match[str], *, is_prose: bool) -> Value:
         is_empty = _EMPTY.match(after, operator.end("assignment"))
         return Value(Kind.ABSENT) if is_empty else value
     if is_prose:
-        return _in_sentence(value)
+        is_computed = _COMPUTED_PATH.match(after)
+        return value._replace(kind=Kind.UNCLEAR) if is_computed else _in_sentence(value)
     has_no_value = _WITHOUT_VALUE.search(before) and not _OTHER_OPERATOR.match(after)
     return Value(Kind.ABSENT) if has_no_value and not value.patterns else value
 
 
 def _in_sentence(value: Value) -> Value:
     """A lone host may be the name of a file, as in "add GOPRIVATE to compose.yml"."""
-    if not any("/" in pattern or "*" in pattern for pattern in value.patterns):
+    has_path = any("/" in pattern or "*" in pattern for pattern in value.patterns)
+    if not has_path and value.kind is not Kind.VAGUE:
         return value._replace(kind=Kind.ABSENT)
     return value._replace(kind=Kind.DESCRIBED) if value.kind is Kind.COMPLETE else value
 
@@ -111,28 +123,28 @@ def _in_sentence(value: Value) -> Value:
 def _read_list(text: str, start: int) -> Value:
     """Read the comma-separated items at `start`, for as long as each one is certain to end where it seems to."""
     patterns: list[str] = []
-    is_clear = True
+    kinds = set[Kind]()
     while (item := _ITEM.match(text, start)) and item.end() <= MAX_VALUE_LENGTH:
         comma = _COMMA.match(text, item.end())
         if not comma and not _END.match(text, item.end()):
             break
         pattern = item[0].removesuffix(".")  # It may end a sentence.
-        if _is_useful(pattern) and not item.lastgroup:
+        kinds.add(Kind.ABSENT if item["inherited"] else _kind_of(pattern))
+        if _is_pattern(pattern) and not is_too_broad(pattern):
             patterns.append(pattern)
-            is_clear &= not _is_placeholder(pattern)
-        elif not item["inherited"]:
-            is_clear = False
         if not comma:
-            clear_kind = Kind.COMPLETE if patterns else Kind.ABSENT
-            return Value(clear_kind if is_clear else Kind.UNCLEAR, tuple(patterns))
+            return Value(max(kinds), tuple(patterns))
         start = comma.end()
     return Value(Kind.UNCLEAR, tuple(patterns))
 
 
-def _is_placeholder(pattern: str) -> bool:
-    domain, _, account = owner_of(pattern).partition("/")
-    return bool(_PLACEHOLDER.fullmatch(account or domain.partition(".")[0]))
+def _kind_of(item: str) -> Kind:
+    if not _is_pattern(item) or _YAML_ALIAS.fullmatch(item):
+        return Kind.UNCLEAR
+    domain, _, account = owner_of(item).partition("/")
+    is_placeholder = _PLACEHOLDER.fullmatch(account or domain.partition(".")[0])
+    return Kind.VAGUE if is_placeholder or is_too_broad(item) else Kind.COMPLETE
 
 
-def _is_useful(pattern: str) -> bool:
-    return len(pattern) <= MAX_PATTERN_LENGTH and bool(_PATTERN.fullmatch(pattern)) and not is_too_broad(pattern)
+def _is_pattern(item: str) -> bool:
+    return len(item) <= MAX_PATTERN_LENGTH and bool(_PATTERN.fullmatch(item))

@@ -53,6 +53,7 @@ CASES = {
     "letter case": ({"x.ps1": "$env:GoPrivate = 'GitHub.com/ACME-INC'"}, {ACME}),
     "UTF-16": ({"x.ps1": "$env:GOPRIVATE = 'corp.example'".encode("utf-16")}, {CORP}),
     "UTF-16 without a mark": ({"x.ps1": "$env:GOPRIVATE = 'corp.example'".encode("utf-16-be")}, {CORP}),
+    "byte order mark": ({"x": f"# Set GOPRIVATE.\r\n{SETTING}\r\nget {TESTIFY}".encode("utf-16")}, {CORP}),
     "magefile": ({"mage.go": 'const org = "acme-inc"\n\nos.Setenv("GOPRIVATE", "github.com/"+org)'}, {ACME}),
     "JSON": ({"x.json": r'{"run": "cd x\nGOPRIVATE=github.com\/acme-inc\ncorp.example"}'}, {ACME, CORP}),
     "continued": ({"x": "GOPRIVATE=a.example/x,\\\n b.example,\\\n corp.example"}, {CORP}),

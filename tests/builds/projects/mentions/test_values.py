@@ -186,6 +186,26 @@ def test_markdown(text, paths):
     assert withheld(text, "docs/README.md") == withheld(text.replace("\n", "\r\n"), "x.MD") == paths
 
 
+@pytest.mark.parametrize(
+    ("line", "paths"),
+    [
+        ("GOPRIVATE=github.com/$(ORG)", {ACME}),
+        ("# Set GOPRIVATE to github.com/$(ORG).", {ACME}),
+        ("GOPRIVATE=github.com/*", set()),
+        ("GOPRIVATE := $(shell go env GOPRIVATE)\nURL = github.com/$(ORG)", set()),
+        ('env := []string{"GOPRIVATE=",\n"GOPRIVATE=github.com"}', set()),
+        ("GOPRIVATE=$(MORE)\nls $(GOPATH)/webby", set()),
+    ],
+)
+def test_lone_word_counts_only_for_a_computed_value(line, paths):
+    assert withheld(f"ORG = acme\n\n{line}\n") == paths
+
+
+def test_link_to_gos_documentation_mentions_no_owner():
+    text = "Set GOPRIVATE; see https://github.com/golang/go/wiki/Modules."
+    assert mentions_in("README.md", text).patterns_for(["github.com/golang/mock"]) == set()
+
+
 def test_comment_without_a_value_lets_the_code_count_but_no_other_comment():
     text = f"# {LINK}\n# GOPRIVATE must have\n# corp.example too.\n\nLIB = {ACME}\n"
     assert withheld(text) == {ACME, CORP}
