@@ -6,7 +6,9 @@ import pytest
 
 from p2pmods.cli.installer.data_removal import UsedDirectory
 from p2pmods.store.datadir.identity_file import load_or_create
+from tests.disks import as_ordinary_user
 
+__all__ = ["as_ordinary_user"]
 pytestmark = pytest.mark.posix("permission bits")
 
 
@@ -55,3 +57,11 @@ def test_only_secrets_are_deleted_if_the_user_may_have_written_the_gitignore(
     before = {path.name for path in data.iterdir()}
     assert names_after_deletion(data) == before - {"identity.key"}
     assert (data / "modules" / "main.tf").exists()
+
+
+def test_secret_that_cannot_be_deleted_is_reported(as_ordinary_user: Path) -> None:
+    load_or_create(as_ordinary_user, bytes(32))
+    (as_ordinary_user / "notes.txt").touch()
+    as_ordinary_user.chmod(0o500)
+    with pytest.raises(PermissionError, match=r"identity\.key"):
+        names_after_deletion(as_ordinary_user)

@@ -334,3 +334,18 @@ def test_published_zip_is_never_a_candidate(store: Store) -> None:
     )
     assert set(zips(store)) == {WIDGET}
     assert store.evictable_zip(file) is None
+
+
+@pytest.mark.parametrize("has_row", [True, False], ids=["indexed", "on a full disk"])
+def test_roll_back_removes_the_new_files_but_not_an_earlier_one(store: Store, data: Path, has_row: bool) -> None:
+    earlier = put(store, key("mod"))
+    publisher = Source(SourceKind.UPSTREAM, "publisher.example", 2000.0)
+    files = {kind: verified(key(kind), content_of(key(kind)), source=publisher) for kind in ("info", "mod", "zip")}
+    new = store.commit(files["info"], content_of(key("info")))
+    if not has_row:
+        store._core.forget([new])
+    store.roll_back(files.values())
+    assert (new.path.exists(), store.has(key("info"))) == (False, False)
+    assert store.indexed_copies(key("info")) == []
+    assert read(store, earlier.key) == content_of(key("mod"))
+    assert sum("could not be cached" in str(entry) for entry in audit(data)) == has_row

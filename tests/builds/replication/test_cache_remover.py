@@ -19,6 +19,7 @@ import pytest
 import trio
 
 from p2pmods.builds.projects import change_detector
+from p2pmods.builds.projects.go_cache import added_files
 from p2pmods.builds.projects.go_cache.cache_writer import CacheWriter
 from p2pmods.builds.projects.go_cache.direct_files import GoRoute
 from p2pmods.builds.projects.limits import ProjectLimits
@@ -370,6 +371,25 @@ async def test_a_running_command_delays_the_removal_only_until_it_ends(laptop, m
     assert laptop.files() == ALL
     running.clear()
     await laptop.wait_for(set())
+
+
+async def test_a_file_that_cannot_be_deleted_holds_up_no_other_and_is_tried_again(laptop, monkeypatch):
+    await laptop.start(LIB)
+    await laptop.add()
+    locked, unlink = {".mod"}, added_files.unlink
+
+    def unlink_unless_locked(path):
+        if path.suffix in locked:
+            raise PermissionError(path)
+        unlink(path)
+
+    monkeypatch.setattr(added_files, "unlink", unlink_unless_locked)
+    laptop.require()
+    await laptop.settle()
+    assert laptop.files() == locked
+    locked.clear()
+    await laptop.settle()
+    assert not laptop.files()
 
 
 async def test_a_crash_just_after_a_file_has_appeared_loses_no_record(laptop, monkeypatch):

@@ -16,8 +16,8 @@ from simulations.upstream_exchange import send
 from tests.go_commands import go, on_linux, project
 from tests.mesh.linked_nodes import start_linked
 from tests.polling import wait_until
-from tests.sessions import MODULES
-from tests.world import WIDGET, noise, open_cluster, quick_zip
+from tests.sessions import MODULES, go_sum
+from tests.world import WIDGET, noise, open_cluster, quick_zip, zip_h1
 
 pytestmark = [pytest.mark.slow, pytest.mark.go, on_linux]
 
@@ -89,6 +89,21 @@ async def test_any_other_zip_is_hashed_first(world, burst, hashed, case):
             exempt = WIDGET.path if case == "GONOSUMDB" else ""
             await go(node, directory, f"mod download {WIDGET.path}", GONOSUMDB=exempt)
         assert hashed == [WIDGET]
+
+
+@pytest.mark.parametrize("is_contradicted", [False, True])
+async def test_zip_is_hashed_first_if_a_cached_record_contradicts_go_sum(world, burst, hashed, is_contradicted):
+    world.publish()
+    sums = go_sum(world)
+    if is_contradicted:
+        sums = sums.replace(zip_h1(WIDGET, world.zips[WIDGET]), zip_h1(WIDGET, LIE))
+    async with world.node() as node:
+        burst.is_on = False
+        await node.file(WIDGET, "mod")
+        await node.wait_proven()
+        burst.is_on = True
+        await go(node, project(world, [WIDGET], go_sum=sums), LOAD, check=not is_contradicted)
+        assert (WIDGET in hashed) is is_contradicted
 
 
 @pytest.mark.usefixtures("burst")

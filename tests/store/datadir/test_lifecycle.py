@@ -120,6 +120,30 @@ def test_data_directory_is_private_to_its_owner(data: Path) -> None:
 
 
 @posix
+@pytest.mark.parametrize("permission", [1 << bit for bit in range(6)], ids=oct)
+def test_any_permission_of_other_users_is_removed(data: Path, permission: int) -> None:
+    data.mkdir()
+    data.chmod(0o700 | permission)
+    open_store(data).close()
+    assert stat.S_IMODE(data.stat().st_mode) == 0o700
+
+
+@posix
+@pytest.mark.parametrize("has_lock_file", [True, False])
+def test_lock_on_a_read_only_disk_lasts_until_its_first_release(as_ordinary_user: Path, has_lock_file: bool) -> None:
+    data = as_ordinary_user / "data"
+    data.mkdir()
+    if has_lock_file:
+        (data / lifecycle.FILE_NAME).touch()
+    make_read_only(data)
+    lock = lifecycle.acquire_lock(data)
+    assert (lock.is_locked, lifecycle.is_locked(data)) == (True, True)
+    for _ in range(2):
+        lock.release()
+        assert (lock.is_locked, lifecycle.is_locked(data)) == (False, False)
+
+
+@posix
 def test_directory_with_unrelated_files_keeps_its_mode(data: Path) -> None:
     data.mkdir()
     data.chmod(0o755)
