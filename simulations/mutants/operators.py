@@ -54,9 +54,12 @@ def find_places(file: str, source: str) -> list[Place]:
     choices: dict[tuple[_Position, _Position], list[tuple[str, int]]] = defaultdict(list)
     occurrences = Counter[str]()
     for node in ast_nodes(get_ast(source)):
+        # cosmic-ray takes the `*` before keyword-only parameters for a multiplication.
+        is_marker = node.type == "operator" and node.parent.type == "parameters"
         for name, operator in _OPERATORS.items():
             for span in operator.mutation_positions(node):
-                choices[span].append((name, occurrences[name]))
+                if not is_marker:
+                    choices[span].append((name, occurrences[name]))
                 occurrences[name] += 1
     declarations = list(_declarations(ast.parse(source)))
     return [
@@ -115,4 +118,4 @@ def _is_valid_change(source: str, mutated: str) -> bool:
 def _changed_lines(source: str, mutated: str) -> tuple[str, str]:
     difference = list(difflib.unified_diff(source.splitlines(), mutated.splitlines(), n=0))[2:]
     old, new = (" ".join(line[1:].strip() for line in difference if line.startswith(sign)) for sign in "-+")
-    return old, new
+    return old.strip(), new.strip()

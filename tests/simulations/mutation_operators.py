@@ -8,7 +8,7 @@ if TYPE_CHECKING:
     Number = int | float
 @dataclass(slots=True)
 class Limit:
-    def allows(self, size: int | None) -> bool | None:
+    def allows(self, *, size: int | None) -> bool | None:
         return (
             size is None
             or self.names | self.others

@@ -5,11 +5,14 @@ from __future__ import annotations
 import hashlib
 import os
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import trio
 
 from p2pmods.base.concurrency.foreground import Foreground
+from p2pmods.base.errors import StoreError
+from p2pmods.proxy.ingest import unchecked_zips
 from p2pmods.proxy.ingest.ingester import Ingester
 from simulations import upstream_faults as faults
 from simulations.upstream_exchange import send
@@ -104,6 +107,15 @@ async def test_zip_is_hashed_first_if_a_cached_record_contradicts_go_sum(world, 
         burst.is_on = True
         await go(node, project(world, [WIDGET], go_sum=sums), LOAD, check=not is_contradicted)
         assert (WIDGET in hashed) is is_contradicted
+
+
+@pytest.mark.usefixtures("burst")
+async def test_zip_whose_end_cannot_be_read_is_hashed_first(world, hashed, monkeypatch):
+    monkeypatch.setattr(unchecked_zips, "has_end_record", Mock(side_effect=StoreError("the disk has failed")))
+    world.publish()
+    async with world.node() as node:
+        await go(node, project(world, [WIDGET]), LOAD)
+        assert hashed == [WIDGET]
 
 
 @pytest.mark.usefixtures("burst")

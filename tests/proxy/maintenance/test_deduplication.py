@@ -10,9 +10,11 @@ import trio
 
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.go.gocmd.arguments import GoCommand
+from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.proxy.maintenance import deduplication
 from p2pmods.proxy.maintenance.deduplication import Deduplicator
 from p2pmods.proxy.maintenance.limits import MaintenanceLimits
+from p2pmods.store.limits import StoreLimits
 from p2pmods.store.module_cache import ModuleCache
 from tests.polling import wait_until
 from tests.store.module_caches import add_file, fill_module_cache
@@ -54,6 +56,18 @@ async def test_old_duplicates_are_linked_once_builds_are_over(tmp_path):
         assert not saved.samefile(stored.path)
         idle.set()
         await wait_until(lambda: saved.samefile(stored.path))
+        nursery.cancel_scope.cancel()
+    store.close()
+
+
+async def test_sweep_links_the_zips_of_every_page(tmp_path):
+    store = open_store(tmp_path / "data", limits=StoreLimits(page_size=3))
+    cache = ModuleCache(tmp_path / "cache")
+    files = [key("zip", ModuleVersion(WIDGET.path, f"v1.0.{number}")) for number in range(8)]
+    copies = {put(store, file).path: add_file(cache, file) for file in files}
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(Deduplicator(store, lambda: [cache], trio.lowlevel.checkpoint, QUICK).run)
+        await wait_until(lambda: all(stored.samefile(saved) for stored, saved in copies.items()))
         nursery.cancel_scope.cancel()
     store.close()
 
