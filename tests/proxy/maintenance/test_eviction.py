@@ -1,0 +1,42 @@
+"""Eviction counts on another copy of a file only where that copy would have the same content."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+import pytest
+
+from p2pmods.proxy.maintenance.eviction import Eviction
+from p2pmods.store.deletion_rule import Backup, Interest
+from p2pmods.store.trust.evidence import Source, SourceKind
+from tests.store.opening import open_store
+from tests.store.samples import content_of, key, verified
+
+ZIP = key("zip")
+
+
+async def confirm_all(files):
+    return files
+
+
+@pytest.mark.parametrize(
+    ("source", "state", "if_unneeded", "if_needed"),
+    [
+        (SourceKind.UPSTREAM, "verified", Backup.UPSTREAM, Backup.UPSTREAM),
+        (SourceKind.VCS, "verified", Backup.UPSTREAM, Backup.UPSTREAM),
+        (SourceKind.UPSTREAM, "unverified", Backup.UPSTREAM, Backup.UPSTREAM_CONTENT),
+        (SourceKind.VCS, "unverified", Backup.NONE, Backup.TEAM),
+        (SourceKind.UPSTREAM, "vanished", Backup.NONE, Backup.TEAM),
+    ],
+)
+def test_backup_depends_on_the_source_and_on_the_need(tmp_path, source, state, if_unneeded, if_needed):
+    content = content_of(ZIP)
+    file = verified(ZIP, content, proven=state == "verified", source=Source(source, "origin.example", 1000.0))
+    backups = dict.fromkeys(set(Backup) - {Backup.NONE}, confirm_all)
+    with closing(open_store(tmp_path / "data")) as store:
+        store.commit(file, content)
+        if state == "vanished":
+            store.vanished.add([str(ZIP)])
+        for needed, expected in ((), if_unneeded), ({str(ZIP)}, if_needed):
+            eviction = Eviction(store, lambda needed=needed: Interest({}, needed, ()), backups, has_bucket=False)
+            assert [candidate.backup for candidate in eviction.files] == [expected]
