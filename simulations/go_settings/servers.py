@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from p2pmods.go.gomod.module import ModuleVersion
 
-_PRIVATE_PATH: Final = re.compile(r"(?:git\.\w+\.example|github\.com/[\w-]+)/private[0-9]+")
+_PRIVATE_PATH: Final = re.compile(r"(?:git\.\w+\.example|\w+\.(?:com|org)/[\w-]+)/private[0-9]+")
 
 
 def is_private(path: str) -> bool:

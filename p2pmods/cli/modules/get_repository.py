@@ -205,7 +205,7 @@ class RepositoryGet:
                 continue
             mentions = self._search_commit()
             if mentions.patterns_for([path]):
-                doubts[path] = "a file mentions its owner and GOPRIVATE"
+                doubts[path] = "a file suggests that GOPRIVATE covers it or its owner"
             elif not mentions.is_complete:
                 doubts[path] = "some files could not be searched for GOPRIVATE"
         public = self._prefetcher.known_public(modules[path] for path in doubts) if doubts else set()

@@ -183,7 +183,7 @@ def test_only_a_spelled_pattern_that_matches_is_suggested(text, patterns):
     ],
 )
 def test_markdown(text, paths):
-    assert withheld(text, "docs/README.md") == withheld(text.replace("\n", "\r\n"), "x.MD") == paths
+    assert withheld(text, "guide/README.md") == withheld(text.replace("\n", "\r\n"), "x.MD") == paths
 
 
 @pytest.mark.parametrize(
