@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from simulations.mutants.mutant import Mutant
 
-TIMED_OUT: Final = 124  # the exit status after a run's deadline
+_TIMED_OUT: Final = 124  # the exit status after a run's deadline
 _OUTPUT: Final = HOME / "output"
 _MAX_MEMORY: Final = 4 << 30  # bytes for each process, and for each temporary directory
 _USER_IDS: Final = range(60_600, 61_100)  # Neither Debian nor systemd assigns these.
@@ -121,7 +121,7 @@ def _enter(work: Path, mutated_file: str, deadline: float, command: Sequence[str
                 timeout=deadline,
             )
         except subprocess.TimeoutExpired:
-            return TIMED_OUT
+            return _TIMED_OUT
 
 
 def _is_open_to_all(directory: str) -> bool:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 import pytest
 
 from simulations.mutants.ranking import rank_tests, within_budget
-from simulations.mutants.sandbox import TIMED_OUT, SandboxError
+from simulations.mutants.sandbox import SandboxError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -31,7 +31,7 @@ class Verdict(StrEnum):
     CAUGHT = "caught"
     SURVIVED = "SURVIVED"
     UNREACHED = "UNREACHED"  # No related test runs its line in the process of pytest.
-    UNCERTAIN = "UNCERTAIN"  # Its test fails without the mutant too.
+    UNCERTAIN = "UNCERTAIN"  # Its test fails without the mutant too, or pytest itself has failed.
     EQUIVALENT = "equivalent"
 
 
@@ -68,10 +68,12 @@ class Trial:
             if not run.has_passed:
                 ending = "fails" if run.seconds else "hangs or crashes"
                 return Outcome(mutant, Verdict.CAUGHT, f"{run.test} {ending}", chosen[run.test])
-        has_started = any(run.test for run in result.runs)
-        if not has_started and (result.status == TIMED_OUT or "Error" in result.output):
+        count = sum(bool(run.test) for run in result.runs)
+        if result.status == pytest.ExitCode.OK:
+            return Outcome(mutant, Verdict.SURVIVED, f"{count} of its {len(ranked)} tests ran")
+        if count == 0 and result.status != pytest.ExitCode.NO_TESTS_COLLECTED:
             return Outcome(mutant, Verdict.CAUGHT, "the tests cannot be imported", ranked[0])
-        return Outcome(mutant, Verdict.SURVIVED, f"{len(chosen)} of its {len(ranked)} tests ran")
+        return Outcome(mutant, Verdict.UNCERTAIN, f"no test has failed, but pytest's status is {result.status}")
 
     def confirm(self, outcomes: Sequence[Outcome]) -> list[Outcome]:
         """Run the failed tests again without the mutants, in case that they are flaky or the sandbox is damaged."""

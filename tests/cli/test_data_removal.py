@@ -65,3 +65,14 @@ def test_secret_that_cannot_be_deleted_is_reported(as_ordinary_user: Path) -> No
     as_ordinary_user.chmod(0o500)
     with pytest.raises(PermissionError, match=r"identity\.key"):
         names_after_deletion(as_ordinary_user)
+
+
+def test_read_only_directories_of_the_node_are_deleted(as_ordinary_user: Path) -> None:
+    load_or_create(as_ordinary_user, bytes(32))
+    (as_ordinary_user / ".gitignore").write_text("*\n")
+    (as_ordinary_user / "notes.txt").touch()
+    unpacked = as_ordinary_user / "tmp" / "module"
+    unpacked.mkdir(parents=True)
+    (unpacked / "go.mod").touch()
+    unpacked.chmod(0o500)  # as `go` leaves it
+    assert names_after_deletion(as_ordinary_user) == {"notes.txt"}

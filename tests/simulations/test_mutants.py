@@ -94,7 +94,8 @@ def test_only_a_passing_test_catches_a_mutant(sandbox):
 
     (sandbox.checkout / "test_answer.py").write_text(TESTS)
     trial = Trial(sandbox, [FILE], ["test_answer.py"], jobs=1)
-    mutants = [mutant_of(2, "42", "40"), mutant_of(2, "42", "41"), mutant_of(5, "1", "2"), mutant_of(2, "42", "(")]
+    unimportable = mutant_of(1, "def answer", "raise Exception\ndef answer")
+    mutants = [mutant_of(2, "42", "40"), mutant_of(2, "42", "41"), mutant_of(5, "1", "2"), unimportable]
     outcomes = [trial.try_mutant(mutant, budget=60) for mutant in mutants]
     verdicts = [outcome.verdict for outcome in trial.confirm(outcomes)]
     assert verdicts == [Verdict.CAUGHT, Verdict.SURVIVED, Verdict.UNREACHED, Verdict.CAUGHT]

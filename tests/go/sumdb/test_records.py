@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from p2pmods.base.errors import MalformedData
 from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.sumdb.note import MAX_NOTE
 from p2pmods.go.sumdb.records import MAX_LOOKUP, Record, format_lookup, lookup_path, parse_lookup, record_hashes
 
 GO = json.loads((Path(__file__).parent / "vectors" / "tlog.json").read_text())
@@ -25,6 +26,11 @@ MOD = f"{MODULE.path} {MODULE.version}/go.mod {H2}\n"
 def hashes_of(text: str) -> tuple[str | None, str | None]:
     found = record_hashes(Record(0, text.encode()), MODULE)
     return found.zip_h1, found.mod_h1
+
+
+def test_a_lookup_has_room_for_a_record_beside_the_largest_note() -> None:
+    record, note = Record(7, (ZIP + MOD).encode()), b"x" * MAX_NOTE
+    assert parse_lookup(format_lookup(record, note)) == (record, note)
 
 
 def test_a_record_is_written_as_go_writes_it() -> None:

@@ -10,7 +10,7 @@ from p2pmods.proxy.maintenance.eviction import Eviction
 from p2pmods.store.deletion_rule import Backup, Interest
 from p2pmods.store.trust.evidence import Source, SourceKind
 from tests.store.opening import open_store
-from tests.store.samples import content_of, key, verified
+from tests.store.samples import content_of, key, put, verified
 
 ZIP = key("zip")
 
@@ -40,3 +40,13 @@ def test_backup_depends_on_the_source_and_on_the_need(tmp_path, source, state, i
         for needed, expected in ((), if_unneeded), ({str(ZIP)}, if_needed):
             eviction = Eviction(store, lambda needed=needed: Interest({}, needed, ()), backups, has_bucket=False)
             assert [candidate.backup for candidate in eviction.files] == [expected]
+
+
+@pytest.mark.parametrize("is_same_content", [False, True])
+def test_bucket_is_a_backup_only_of_the_content_that_was_uploaded(tmp_path, monkeypatch, is_same_content):
+    uploaded = verified(ZIP, content_of(ZIP, "" if is_same_content else "other")).file.h1
+    with closing(open_store(tmp_path / "data")) as store:
+        stored = put(store, ZIP)
+        monkeypatch.setattr(store.bucket_queue, "upload_states", lambda: {(str(ZIP), uploaded): True})
+        [file] = Eviction(store, lambda: Interest({}, (), ()), {Backup.BUCKET: confirm_all}, has_bucket=True).files
+    assert (file.h1, file.backup) == (stored.h1, Backup.BUCKET if is_same_content else Backup.NONE)
