@@ -392,6 +392,15 @@ async def test_a_file_that_cannot_be_deleted_holds_up_no_other_and_is_tried_agai
     assert not laptop.files()
 
 
+async def test_nothing_is_removed_while_the_list_of_projects_cannot_be_read(laptop, monkeypatch):
+    await laptop.start(LIB)
+    await laptop.add()
+    monkeypatch.setattr(laptop.node.node.commands.projects.projects.file, "is_held", True)
+    laptop.require()
+    await laptop.settle()
+    assert laptop.files() == ALL
+
+
 async def test_a_crash_just_after_a_file_has_appeared_loses_no_record(laptop, monkeypatch):
     await laptop.start(LIB)
     publish, saved = CacheWriter._publish, []

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
-from p2pmods.base.errors import Refused, Unavailable
+from p2pmods.base.errors import PeerError, Refused, SourceError, StoreError, Unavailable
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.proxy.ingest.ingester import ingest_peer_zip
 from p2pmods.store.trust.evidence import Source, SourceKind
 from tests.store.samples import content_of, key, put
 
@@ -51,3 +54,34 @@ async def test_file_from_the_module_cache_fails_if_the_store_has_other_content(n
     put(node.store, MOD, note="other")
     with pytest.raises(Unavailable, match="the file changed"):
         await node.fetcher._ingester.ingest_from_module_cache(MOD, path, MODULE_CACHE)
+
+
+@pytest.mark.parametrize(("kind", "content"), [("info", b'{"Time":"soon"}'), ("zip", b"no zip"), ("mod", None)])
+async def test_damaged_or_missing_file_in_the_module_cache_fails_only_that_source(node, tmp_path, kind, content):
+    path = tmp_path / f"cached.{kind}"
+    if content is not None:
+        path.write_bytes(content)
+    with pytest.raises(SourceError):
+        await node.fetcher._ingester.ingest_from_module_cache(key(kind), path, MODULE_CACHE)
+    assert not node.store.has(key(kind))
+
+
+@pytest.mark.parametrize("error", [StoreError("the disk is full"), OSError("the disk has failed")])
+async def test_file_that_cannot_be_pinned_is_still_served(node, monkeypatch, error):
+    for method in "save", "place":
+        monkeypatch.setattr(node.store.pinned, method, Mock(side_effect=error))
+    result = await node.fetcher._ingester.ingest_pinned(MOD, content_of(MOD), PEER)
+    assert (result.body, result.cacheable) == (content_of(MOD), False)
+
+
+@pytest.mark.parametrize(
+    ("content", "error", "banned"),
+    [(b"no zip", PeerError, ["culprit"]), (content_of(key("zip")), Unavailable, [])],
+    ids=["invalid", "without a record"],
+)
+async def test_only_an_invalid_zip_gets_its_sender_banned(node, content, error, banned):
+    bans, ingester = Mock(), node.fetcher._ingester
+    with pytest.raises(error):
+        await ingest_peer_zip(ingester, bans, key("zip"), content, provider=PEER.id, culprit="culprit", at=1.0)
+    assert [call.args[0] for call in bans.ban.call_args_list] == banned
+    assert not node.store.has(key("zip"))
