@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from functools import cache
 from typing import TYPE_CHECKING
 
+from p2pmods.config.privacy.decision import Recipient
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -44,7 +46,7 @@ class Extras:
         for caller, need in uses:
             if (decision := decide(caller.private, need.path)).is_allowed:
                 found.setdefault(need, decision)
-        return {need: found[need] for need in found if need.h1 or self.privacy.may_tell_peers(need.path)}
+        return {need: found[need] for need in found if need.h1 or self.privacy.may_send(need.path, Recipient.TEAM)}
 
     def of_repositories(
         self, is_included: Callable[[Location], bool] = lambda _: True
