@@ -14,6 +14,7 @@ from p2pmods.base.concurrency.foreground import Foreground
 from p2pmods.base.errors import StoreError
 from p2pmods.proxy.ingest import unchecked_zips
 from p2pmods.proxy.ingest.ingester import Ingester
+from p2pmods.proxy.ingest.limits import CommitLimits
 from simulations import upstream_faults as faults
 from simulations.upstream_exchange import send
 from tests.go_commands import go, on_linux, project
@@ -116,6 +117,15 @@ async def test_zip_whose_end_cannot_be_read_is_hashed_first(world, hashed, monke
     async with world.node() as node:
         await go(node, project(world, [WIDGET]), LOAD)
         assert hashed == [WIDGET]
+
+
+@pytest.mark.usefixtures("burst")
+@pytest.mark.limits(commits=CommitLimits(max_files=2))
+async def test_zip_is_hashed_first_if_too_many_are_waiting(world, hashed):
+    modules = [world.publish(module) for module in MODULES[:3]]
+    async with world.node() as node:
+        await go(node, project(world, modules), LOAD)
+        assert len(hashed) == 2
 
 
 @pytest.mark.usefixtures("burst")
