@@ -198,6 +198,7 @@ _ERROR_PATTERNS: Final[tuple[tuple[type[UpstreamFailed], re.Pattern[str]], ...]]
         (Unreachable, r"connection (refused|reset|timed out|closed)|failed to connect|couldn't connect|unreachable"),
         (Unreachable, r"i/o timeout|operation timed out|operation too slow|tls handshake|x509:|unable to access"),
         (Unreachable, r"unexpected eof|early eof|hung up unexpectedly|returned error: 5[0-9]{2}|50[0-9] [a-z]+"),
+        (Unreachable, r"banner exchange: .*broken pipe"),  # A tunnel has closed before SSH could greet the server.
         (UpstreamNotFound, r"repository\s+not found|not appear to be a git repository|could not be found"),
         (UpstreamNotFound, r"repository .*does not exist|cannot find repository|no such repository"),
         (UpstreamNotFound, r"unknown revision|no matching versions|couldn't find remote ref|not a valid object"),

@@ -223,6 +223,17 @@ def test_rejected_ssh_keys_pause_the_login_only_briefly(user, home, tmp_path):
     assert check(environ, RejectedLogins(tmp_path, lambda: 100)).state == "down"
 
 
+@pytest.mark.parametrize(
+    "message",
+    [
+        "kex_exchange_identification: Connection closed by remote host",
+        "banner exchange: Connection to UNKNOWN port 65535: Broken pipe",
+    ],
+)
+def test_a_tunnel_that_closes_at_once_is_an_outage_whichever_side_is_first(user, logins, message):
+    assert check(user | {"GIT_SSH_COMMAND": f"sh -c 'echo {message} >&2; exit 255'"}, logins).state == "down"
+
+
 def test_an_accepted_ssh_key_ends_the_pause(user, tmp_path):
     ssh = tmp_path / "ssh"
     ssh.write_text('#!/bin/sh\n[ "$1" = -G ] && exit\nfor command; do :; done\nexec sh -c "$command"\n')
