@@ -36,7 +36,9 @@ def test_nodes_own_gitignore_shows_that_everything_but_the_added_files_is_its_ow
     assert names_after_deletion(data) == {"notes.txt"}
 
 
-@pytest.mark.parametrize("difference", ["repository", "worktree", "home", "open to others", "other rules", "no file"])
+@pytest.mark.parametrize(
+    "difference", ["repository", "worktree", "home", "open to others", "other rules", "link", "no file"]
+)
 def test_only_secrets_are_deleted_if_the_user_may_have_written_the_gitignore(
     data: Path, monkeypatch: pytest.MonkeyPatch, difference: str
 ) -> None:
@@ -52,6 +54,8 @@ def test_only_secrets_are_deleted_if_the_user_may_have_written_the_gitignore(
             data.chmod(0o755)
         case "other rules":
             gitignore.write_text("*\n!notes.txt\n")
+        case "link":
+            gitignore.symlink_to(gitignore.rename(data.parent / "ignore-all"))
         case "no file":
             gitignore.unlink()
     before = {path.name for path in data.iterdir()}

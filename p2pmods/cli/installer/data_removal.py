@@ -107,6 +107,9 @@ def _has_own_gitignore(path: Path) -> bool:
         return False
     if not is_private_directory(path):  # A node closes its own directory to other users.
         return False
-    with suppress(OSError), fs.stream_regular(path / DeclaredFile.GITIGNORE.file_name) as file:
+    gitignore = path / DeclaredFile.GITIGNORE.file_name
+    if gitignore.is_symlink():  # A node writes a regular file.
+        return False
+    with suppress(OSError), fs.stream_regular(gitignore) as file:
         return file.read(16).strip() == b"*"
     return False
