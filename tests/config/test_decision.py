@@ -21,6 +21,7 @@ MATCHES = {
     9: lambda path, _: path.doubt and not path.is_inspected,
     10: lambda *_: True,
 }
+DOUBTS = None, Reason.OWNER, Reason.SCRIPT
 ROWS = [[cell.strip() for cell in line.split("|")[1:-1]] for line in decide.__doc__.splitlines() if "|" in line][1:]
 
 
@@ -32,6 +33,7 @@ def expected(path, recipient, purpose):
             "": None,
             "(a)": None if purpose is SendPurpose.QUERY or path.was_served else False,
             "(b)": purpose is not SendPurpose.GUESS,
+            "(c)": None if path.uses_public_proxy and path.doubt is not Reason.SCRIPT else False,
         }[dict(zip(Recipient, entries, strict=True))[recipient]]
         if answer is not None and MATCHES[int(number)](path, purpose):
             return answer
@@ -40,7 +42,7 @@ def expected(path, recipient, purpose):
 
 @pytest.mark.parametrize("purpose", SendPurpose)
 def test_every_answer_is_that_of_the_table(purpose):
-    choices = [(None, Reason.OWNER) if name == "doubt" else (False, True) for name in Facts._fields]
+    choices = [DOUBTS if name == "doubt" else (False, True) for name in Facts._fields]
     for values, recipient in product(product(*choices), Recipient):
         path = Facts(*values)
         verdict = decide(path, recipient, purpose)

@@ -124,8 +124,9 @@ def test_only_gos_public_proxy_clears_a_suspected_path_by_serving_it(environ, mo
     monkeypatch.setattr(UpstreamChooser, "is_default", lambda _self, _step: is_default)
     privacy = make_privacy(environ, upstream="https://proxy.example")
     privacy.observations.record_suspected([PATH])
+    assert not privacy.may_send(PATH, Recipient.PUBLIC_SWARM)
     with privacy.serving(PATH, [], client=Client(is_download=True)):
-        assert not privacy.may_send(PATH, Recipient.PUBLIC_SWARM)
+        assert privacy.may_send(PATH, Recipient.PUBLIC_SWARM) == is_default
         privacy.record_delivery(PATH, is_from_proxy=True)
     assert privacy.may_send(PATH, Recipient.PUBLIC_SWARM) == is_default
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from p2pmods.config.privacy.decision import Recipient, SendPurpose
+from p2pmods.config.settings.go_upstream import UpstreamChooser
 from p2pmods.go.gomod.module import ModuleVersion
 from tests.builds.projects.samples import add_project, write_files
 from tests.go_commands import go, project
@@ -26,14 +27,14 @@ def start_fay(world, cluster, monkeypatch):
     """Starts a node without an upstream, beside a peer that has all the modules."""
     replace_public_swarm(monkeypatch)
 
-    async def start(*, is_public=True):
+    async def start(*, is_public=True, upstream="off"):
         swarm = {"swarm": "public"} if is_public else {}
         peer = await cluster.start("peer", **swarm)
         for module in map(world.publish, MODULES):
             for kind in ("info", "mod", "zip"):
                 await peer.file(module, kind)
         await peer.wait_proven()
-        fay = await cluster.start("fay", peer, upstream="off", **swarm)
+        fay = await cluster.start("fay", peer, upstream=upstream, **swarm)
         await wait_until_connected(fay, peer)
         for module in MODULES:
             await wait_offered(peer, module)
@@ -64,6 +65,22 @@ def shop_that_lists_all(world):
 )
 async def test_build_sends_the_public_swarm_only_the_paths_that_nothing_points_to(world, start_fay, files, expected):
     fay = await start_fay()
+    assert await downloadable(fay, write_files(shop_that_lists_all(world), files)) == expected
+
+
+@pytest.mark.parametrize(
+    ("is_default", "files", "expected"),
+    [
+        pytest.param(True, REMOTE, set(MODULES), id="public proxy"),
+        pytest.param(True, {"Makefile": "export GOPRIVATE=corp.example"}, {OWNED, OPEN}, id="mention"),
+        pytest.param(False, REMOTE, {OPEN}, id="corporate proxy"),
+    ],
+)
+async def test_user_of_the_public_proxy_gets_the_modules_of_the_projects_owner_in_an_outage(
+    world, start_fay, monkeypatch, is_default, files, expected
+):
+    monkeypatch.setattr(UpstreamChooser, "is_default", lambda _self, _step: is_default)
+    fay = await start_fay(upstream="http://127.0.0.1:9")
     assert await downloadable(fay, write_files(shop_that_lists_all(world), files)) == expected
 
 

@@ -57,6 +57,9 @@ class Facts(NamedTuple):
     is_suspected: bool = False
     # The node has inspected the command that it is answering, and so has checked its project for suspected paths.
     is_inspected: bool = False
+    # That command's only proxy is Go's default one. So it cannot get a private module there, and `go` alone would
+    # send the path to a public service.
+    uses_public_proxy: bool = False
 
 
 class Verdict(NamedTuple):
@@ -86,12 +89,13 @@ def decide(path: Facts, recipient: Recipient, purpose: SendPurpose) -> Verdict:
     | 5   | This work skips the checksum database.             | yes   | no                | no   | no           |
     | 6   | `go` is about to look it up.                       | yes   | yes               | yes  | yes          |
     | 7   | It is kept from the checksum database.             | (b)   | no                | no   | no           |
-    | 8   | It is suspected.                                   |       |                   |      | no           |
+    | 8   | It is suspected.                                   |       |                   |      | (c)          |
     | 9   | It has a doubt, and the command was not inspected. |       |                   |      | no           |
     | 10  | Anything else.                                     | yes   | yes               | yes  | yes          |
 
     (a) No, unless the purpose is a QUERY or a proxy has served it. In those cases, the later rows decide.
     (b) Yes, unless the purpose is a GUESS.
+    (c) No, unless the command uses Go's public proxy, and no project's files or clone point to the path.
 
     Example: Fay builds `git.acme.example/app` through a corporate proxy, without GOPRIVATE. Its go.sum is complete.
 
@@ -117,7 +121,9 @@ def decide(path: Facts, recipient: Recipient, purpose: SendPurpose) -> Verdict:
     if path.is_kept_from_sumdb and (not is_proxy or purpose is SendPurpose.GUESS):
         return _possibly_private("it has been used without the checksum database")
     if recipient is Recipient.PUBLIC_SWARM:
-        if path.is_suspected:
+        is_pointed_to = path.doubt in (Reason.SCRIPT, Reason.CLONED)
+        is_sent_anyway = path.uses_public_proxy and not is_pointed_to
+        if path.is_suspected and not is_sent_anyway:
             return _possibly_private("a project suggests that it belongs to your organization")
         if path.doubt is not None and not path.is_inspected:
             return _possibly_private(_DOUBTS[path.doubt])

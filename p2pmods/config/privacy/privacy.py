@@ -374,6 +374,7 @@ class Privacy:
         is_suspected = decision.client.is_project_unread or observations.is_suspected(path) or self._was_private(path)
         if not (doubt or skips_sumdb or is_kept_from_sumdb or is_suspected):
             return _NO_FACTS
+        is_inspected = decision.command_lists is not None
         return Facts(
             is_verified=self._is_known_to_sumdb(path),
             doubt=None if doubt is None or self.is_named(path) else doubt,
@@ -382,7 +383,8 @@ class Privacy:
             is_kept_from_sumdb=is_kept_from_sumdb,
             go_looks_up=self._go_looks_up(path, decision),
             is_suspected=is_suspected,
-            is_inspected=decision.command_lists is not None,
+            is_inspected=is_inspected,
+            uses_public_proxy=is_inspected and not decision.proxies and self.has_default_upstream(),
         )
 
     def _was_private(self, path: str) -> bool:
