@@ -26,12 +26,12 @@ from p2pmods.base.system.paths import true_path
 from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.git_hint_file import FILE_NAME, OLD_FILE_NAME, delete_git_hint, hint_content, is_git_hint
-from p2pmods.store.module_cache import ModuleCache
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from p2pmods.builds.projects.go_cache.cache_writer import CacheWriter
+    from p2pmods.store.module_cache import ModuleCache
 
 MAX_STUBS: Final = 1000  # in one cache
 _MAX_CONFIG: Final = 64 << 10  # bytes
@@ -64,6 +64,8 @@ class CloneHints:
 
     def upgrade(self, open_writer: Callable[[ModuleCache], CacheWriter]) -> None:
         """Replace the includes of earlier releases, in every cache that a node has known."""
+        from p2pmods.store.module_cache import ModuleCache  # This is slow to load, and `off` does not need it.
+
         if self._is_upgraded:
             return
         for cache in recorded_caches(self._data):
