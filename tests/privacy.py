@@ -19,30 +19,30 @@ class FixedPrivacy:
     """Hides the paths that match `patterns` from every recipient."""
 
     state = ()
-    observations = SimpleNamespace(
-        awaiting_evidence=frozenset, record_public=lambda _paths: None, on_change=Listeners()
-    )
+    unchecked = withheld = SimpleNamespace(all=frozenset, release=lambda _paths: None, on_change=Listeners())
 
     def __init__(self, patterns: str = "", goproxy: str = "off") -> None:
         self._steps = parse_goproxy(goproxy)
         self.private = Patterns(patterns)
 
-    def counts_as_public(self, path: str) -> bool:
+    def may_tell_peers(self, path: str) -> bool:
         return not self.private.matches(path)
 
-    def may_send(self, path: str, *_, **__) -> bool:
-        return self.counts_as_public(path)
+    counts_as_public = may_ask_proxy = may_ask_sumdb = may_tell_peers
 
-    def is_possibly_private(self, path: str) -> bool:
+    def is_unchecked(self, path: str) -> bool:
         return False
 
-    must_keep_from_sumdb = is_possibly_private
+    is_newly_unchecked = is_unchecked
 
     def reveal_recorded(self, paths, has_record) -> None:
+        pass
+
+    def assume_public(self, paths) -> None:
         pass
 
     def upstream(self):
         return self._steps
 
     def route(self, path: str) -> Route:
-        return Route(self._steps, self.counts_as_public(path))
+        return Route(self._steps, self.may_ask_proxy(path))

@@ -22,7 +22,6 @@ from p2pmods.builds.projects.project_read_threads import DirectoryVisitor
 from p2pmods.builds.projects.review.reviewer import PathReviewer
 from p2pmods.builds.replication.cache_filler import CacheFiller
 from p2pmods.builds.replication.replicator import Replicator
-from p2pmods.config.privacy.decision import Recipient
 from p2pmods.config.privacy.privacy import Privacy
 from p2pmods.config.settings.load import load_config
 from p2pmods.config.values.private_lists import lists_from_go_env
@@ -66,7 +65,7 @@ def interrupted(owner, name, rival):
 
 def test_review_covers_a_project_that_is_visible_but_not_yet_committed(tmp_path):
     projects = Projects(tmp_path, time.time, ProjectLimits())
-    review = PathReviewer(projects, Mock(), Mock(without_evidence=lambda paths, unless: paths), Mock(), None)
+    review = PathReviewer(projects, Mock(), Mock(), Mock(), None)
     reviewed = []
     review._review_projects = lambda: reviewed.append(len(projects.all()))
     review.update()
@@ -230,11 +229,11 @@ def test_change_of_go_settings_does_not_drop_the_patterns_of_a_command(tmp_path)
     environ = {"P2PMODS_DATA": str(tmp_path), "GOENV": "off", "PATH": ""}
     privacy = Privacy(load_config({}, environ, lambda: None), GoSettings(environ))
     privacy.remember([lists_from_go_env({"GOPRIVATE": MODULE.path, "GONOSUMDB": "none"})])
-    assert privacy.may_send(MODULE.path, Recipient.CHECKSUM_DATABASE)
+    assert privacy.may_ask_sumdb(MODULE.path)
     stricter = lists_from_go_env({"GOPRIVATE": MODULE.path})
     with interrupted(type(stricter), "__eq__", lambda: privacy.remember([stricter])):
         privacy._move_to_end([lists_from_go_env({"GOPRIVATE": "other.example"})])
-    assert not privacy.may_send(MODULE.path, Recipient.CHECKSUM_DATABASE)
+    assert not privacy.may_ask_sumdb(MODULE.path)
 
 
 async def test_worker_reads_metadata_for_peers_without_the_checksum_client(nursery):

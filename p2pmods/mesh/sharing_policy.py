@@ -9,7 +9,6 @@ import trio
 
 from p2pmods.base.concurrency.request_context import is_for_guest
 from p2pmods.base.errors import MalformedData
-from p2pmods.config.privacy.decision import Recipient
 from p2pmods.config.settings.network_policy import NetworkPolicy, Purpose
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.mesh.links.clearance import module_paths
@@ -111,7 +110,6 @@ class SharingPolicy:
         self.is_team_module = is_team_module
         self._hides_projects = hides_projects
         self._privacy = privacy
-        self._recipient = Recipient.PUBLIC_SWARM if is_public else Recipient.TEAM
         self.access = access
         # this machine's VPN addresses, over which nothing is uploaded; always empty in a team
         self.vpn_addresses: frozenset[str] = frozenset()
@@ -155,14 +153,14 @@ class SharingPolicy:
 
     def may_ask(self, path: str) -> bool:
         """Return whether peers may see this module path."""
-        return self.is_team_module(path) or self.may_look_up(path)
+        return self.is_team_module(path) or self._privacy.may_tell_peers(path)
 
     def may_look_up(self, path: str) -> bool:
         """Return whether this module path may be sent to the directory.
 
         A home requests missing files from its own upstream, and it may not know which paths are private.
         """
-        return self._privacy.may_send(path, self._recipient)
+        return self._privacy.may_tell_peers(path)
 
     async def may_tell_seeds(self) -> bool:
         """Return whether the swarm's seeds may be asked to copy whatever this node downloads."""
@@ -179,6 +177,10 @@ class SharingPolicy:
 
         An `.info` file has no proof; it travels with a verified `.mod`.
         """
-        if not self.is_serving or stored.key.kind is FileKind.INFO or not self.may_look_up(stored.key.module.path):
+        if (
+            not self.is_serving
+            or stored.key.kind is FileKind.INFO
+            or not self._privacy.may_tell_peers(stored.key.module.path)
+        ):
             return False
         return any(isinstance(item, SumdbProof) and item.database == self.database for item in stored.evidence)

@@ -206,13 +206,13 @@ class Swarms:
 
     def shares_path(self, swarm: SwarmSetting, path: str) -> bool:
         """Return whether `swarm` shares this private module path. During a rotation, the old secret counts too."""
-        team = self._privacy.team_of(path)
-        return team is not None and team in (swarm, self._successors.get(swarm))
+        owner = self._privacy.owner(path)
+        return owner is not None and owner in (swarm, self._successors.get(swarm))
 
     def is_team_signer(self, path: str, node: str) -> bool:
         """Return whether the team that shares this private module path has admitted `node`, and not removed it."""
-        team = self._privacy.team_of(path)
-        return team is not None and self._administered.lists_signer(team, node)
+        owner = self._privacy.owner(path)
+        return owner is not None and self._administered.lists_signer(owner, node)
 
     def report(self) -> list[SwarmReport]:
         """Return `swarms` of `status --json`, starting with the swarm that has the main port.

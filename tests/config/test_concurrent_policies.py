@@ -105,7 +105,7 @@ def test_a_version_must_pass_every_policy(tmp_path: Path, partial_wildcards: tup
         for path in ("corp.example/a", "corp.example/b", "corp.example/c"):
             listed = [path in policy["private"] for policy in policies]
             assert shared.is_proposed(path) == saved.policy.private.matches(path) == any(listed), seed
-            assert (shared.team_of(path) is not None) == all(listed), seed
+            assert (shared.owner(path) is not None) == all(listed), seed
 
 
 def test_refusal_names_the_author_of_the_rule_and_older_releases_find_one_policy(tmp_path: Path) -> None:

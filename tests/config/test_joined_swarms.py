@@ -311,7 +311,7 @@ def test_withheld_patterns_stay_withheld_although_the_swarm_setting_has_them(tmp
     setting = parse_swarm_setting(format_invite(OFFICE.with_patterns(Patterns("corp.example"), is_shared=True)))
     Memberships(setting).with_team(OFFICE.with_patterns(Patterns("corp.example"), is_shared=False)).write(tmp_path)
     paths = SharedPaths(swarms=tuple(Memberships.read(tmp_path, setting).all_teams))
-    assert (paths.matches("corp.example/a"), paths.team_of("corp.example/a"), paths.patterns()) == (True, None, "")
+    assert (paths.matches("corp.example/a"), paths.owner("corp.example/a"), paths.patterns()) == (True, None, "")
 
 
 def test_a_team_in_the_setting_replaces_the_public_swarm_even_if_that_was_once_rejoined() -> None:

@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 
 from p2pmods.base.errors import UsageError, UserError
 from p2pmods.config import Address, Config, load_config
-from p2pmods.config.privacy.decision import Recipient
 from p2pmods.config.privacy.privacy import Privacy
 from p2pmods.config.settings.settings import BY_KEY, SETTINGS
 from p2pmods.config.settings.sources import RawValue, parse_raw_value
@@ -63,7 +62,7 @@ def load(
 
 def is_private(config: Config, path: str) -> bool:
     """Return whether `path` must be hidden from peers."""
-    return not Privacy(config, GoSettings({"GOENV": "off", "PATH": ""})).may_send(path, Recipient.TEAM)
+    return not Privacy(config, GoSettings({"GOENV": "off", "PATH": ""})).may_tell_peers(path)
 
 
 def upstream_of(config: Config) -> list[str]:

@@ -14,10 +14,8 @@ import pytest
 from p2pmods.base.concurrency.request_context import current_context
 from p2pmods.base.errors import StoreError, UsageError
 from p2pmods.config import load_config
-from p2pmods.config.privacy.decision import Recipient, SendPurpose
-from p2pmods.config.privacy.privacy import MAX_REMEMBERED_LISTS, Client, Privacy
+from p2pmods.config.privacy.privacy import MAX_REMEMBERED_LISTS, Privacy
 from p2pmods.config.privacy.team_paths import SharedPaths
-from p2pmods.config.settings.go_upstream import UpstreamChooser
 from p2pmods.config.settings.load import load_private
 from p2pmods.config.state.joined_swarms import PrivateSwarm
 from p2pmods.config.state.setup_record import SetupRecord, write_setup_record
@@ -45,8 +43,8 @@ def make_privacy(environ, *, sessions=tuple, is_verified=lambda _path: False, **
 
 def visible_to(privacy, path=PATH):
     """Return the parties that `path` may be sent to."""
-    recipients = {"peers": Recipient.TEAM, "proxy": Recipient.PROXY, "database": Recipient.CHECKSUM_DATABASE}
-    return {party for party, recipient in recipients.items() if privacy.may_send(path, recipient)}
+    questions = {"peers": privacy.may_tell_peers, "proxy": privacy.may_ask_proxy, "database": privacy.may_ask_sumdb}
+    return {party for party, may_learn in questions.items() if may_learn(path)}
 
 
 EVERYBODY = {"peers", "proxy", "database"}
@@ -107,35 +105,6 @@ def test_path_private_in_a_shell_stays_private_after_the_command_exits(environ):
     running.clear()
     assert visible_to(privacy) == set()
     assert visible_to(make_privacy(environ)) == set(), "must survive a restart"
-
-
-@pytest.mark.parametrize(("pattern", "is_sent"), [("git.corp.example", False), ("*", True)])
-def test_request_alone_does_not_send_a_formerly_named_path_to_the_public_swarm(environ, pattern, is_sent):
-    privacy = make_privacy(environ)
-    privacy.remember([lists_from_go_env({"GOPRIVATE": pattern})])
-    privacy.record_request(PATH)
-    assert privacy.may_send(PATH, Recipient.PUBLIC_SWARM) == is_sent
-    privacy.observations.record_public([PATH])
-    assert privacy.may_send(PATH, Recipient.PUBLIC_SWARM)
-
-
-@pytest.mark.parametrize("is_default", [True, False])
-def test_only_gos_public_proxy_clears_a_suspected_path_by_serving_it(environ, monkeypatch, is_default):
-    monkeypatch.setattr(UpstreamChooser, "is_default", lambda _self, _step: is_default)
-    privacy = make_privacy(environ, upstream="https://proxy.example")
-    privacy.observations.record_suspected([PATH])
-    assert not privacy.may_send(PATH, Recipient.PUBLIC_SWARM)
-    with privacy.serving(PATH, [], client=Client(is_download=True)):
-        assert privacy.may_send(PATH, Recipient.PUBLIC_SWARM) == is_default
-        privacy.record_delivery(PATH, is_from_proxy=True)
-    assert privacy.may_send(PATH, Recipient.PUBLIC_SWARM) == is_default
-
-
-def test_command_whose_project_is_unread_sends_the_public_swarm_only_verified_paths(environ):
-    privacy = make_privacy(environ, is_verified="example.com/open".__eq__)
-    for path, is_sent in (PATH, False), ("example.com/open", True):
-        with privacy.serving(path, [], client=Client(is_project_unread=True)):
-            assert (visible_to(privacy, path), privacy.may_send(path, Recipient.PUBLIC_SWARM)) == (EVERYBODY, is_sent)
 
 
 def test_request_makes_a_path_public_once_no_running_command_hides_it(environ):
@@ -227,15 +196,13 @@ def test_a_request_is_forwarded_as_go_would_send_it_whatever_other_commands_have
         privacy.record_request(PATH)
         unrequested = visible_to(privacy, f"{PATH}2")
         with privacy.serving(PATH, [own]):
-            assert privacy.route(PATH).uses_proxies == ("GONOPROXY" not in listing)
-            assert privacy.may_send(PATH, Recipient.CHECKSUM_DATABASE, SendPurpose.LOOKUP) == (
-                "GONOSUMDB" not in listing
-            )
+            assert privacy.may_ask_proxy(PATH) == ("GONOPROXY" not in listing)
+            assert privacy.may_forward_lookup(PATH) == ("GONOSUMDB" not in listing)
             assert privacy.counts_as_public(PATH) == (not listing)
             if listing or any("corp" in lists.private.text for lists in running):
-                assert not privacy.may_send(PATH, Recipient.TEAM)
+                assert not privacy.may_tell_peers(PATH)
             if "GONOSUMDB" in listing or any("corp" in lists.no_sumdb.text for lists in running):
-                assert not privacy.may_send(PATH, Recipient.CHECKSUM_DATABASE)
+                assert not privacy.may_ask_sumdb(PATH)
             assert visible_to(privacy, f"{PATH}2") == unrequested
 
 
@@ -245,7 +212,7 @@ def test_a_command_cannot_lift_the_patterns_of_the_node_or_a_team(environ):
     for privacy in (member, make_privacy(environ, private="git.corp.example")):
         with privacy.serving(PATH, []):
             assert visible_to(privacy) == set()
-            assert not privacy.may_send(PATH, Recipient.CHECKSUM_DATABASE, SendPurpose.LOOKUP)
+            assert not privacy.may_forward_lookup(PATH)
 
 
 def test_commands_share_a_download_only_if_it_may_use_the_same_sources(environ):
@@ -262,15 +229,15 @@ def test_commands_share_a_download_only_if_it_may_use_the_same_sources(environ):
 
 def test_a_toolchain_is_looked_up_despite_gonosumdb(environ):
     privacy = make_privacy(environ | {"GONOSUMDB": "*"})
-    assert privacy.may_send("golang.org/toolchain", Recipient.CHECKSUM_DATABASE)
-    assert privacy.may_send("golang.org/toolchain", Recipient.CHECKSUM_DATABASE, SendPurpose.LOOKUP)
+    assert privacy.may_ask_sumdb("golang.org/toolchain")
+    assert privacy.may_forward_lookup("golang.org/toolchain")
 
 
 @pytest.mark.parametrize("settings", [{"GONOSUMDB": "*,git.corp.example"}, {"GOPRIVATE": "*", "GONOSUMDB": "none"}])
 def test_a_checksum_record_does_not_reveal_a_path_that_a_command_named_or_looked_up(environ, settings):
     privacy = make_privacy(environ, is_verified=lambda _path: True)
     privacy.remember([lists_from_go_env(settings)])
-    assert not privacy.may_send(PATH, Recipient.TEAM)
+    assert not privacy.may_tell_peers(PATH)
 
 
 def test_a_broad_pattern_hides_a_path_until_the_index_shows_that_it_is_verified(environ):
@@ -278,7 +245,7 @@ def test_a_broad_pattern_hides_a_path_until_the_index_shows_that_it_is_verified(
     privacy = make_privacy(environ, is_verified=is_verified)
     privacy.remember([lists_from_go_env({"GONOSUMDB": "*"})])
     before = privacy.state
-    assert [privacy.may_send(PATH, Recipient.TEAM) for _ in range(4)] == [False, False, True, True]
+    assert [privacy.may_tell_peers(PATH) for _ in range(4)] == [False, False, True, True]
     assert privacy.state != before
 
 
@@ -344,7 +311,7 @@ def test_an_extended_goproxy_keeps_the_upstream_of_a_strict_setup(environ, tmp_p
     running = make_privacy(environ)
     goproxy = extended.format(record.written)
     with running.serving("mine.example", [lists_from_go_env({"GONOSUMDB": "mine.example", "GOPROXY": goproxy})]):
-        assert running.route("mine.example").uses_proxies
+        assert running.may_ask_proxy("mine.example")
     (tmp_path / "env").write_text(saved + goproxy)
     for privacy in (running, make_privacy(environ)):
         assert visible_to(privacy) == set()
@@ -377,9 +344,6 @@ def test_without_the_saved_unchecked_paths_only_what_go_looks_up_is_verified(env
     (tmp_path / "unchecked.json").write_text(text)
     privacy = make_privacy(environ)
     assert "unchecked.json is damaged" in privacy.to_json()["problems"][0]
-    with privacy.serving("example.com/open", [], client=Client(is_download=True, lacks_hash=True)):
-        assert visible_to(privacy, "example.com/open") == EVERYBODY
-    assert visible_to(privacy, "example.com/open") == {"proxy"}, "the request has failed, so `go` looks nothing up"
-    with privacy.serving("example.com/open", [], client=Client(is_download=True, lacks_hash=True)):
-        privacy.record_delivery("example.com/open", is_from_proxy=False)
+    with privacy.serving("example.com/open", []):
+        privacy.record_lookup("example.com/open")
     assert (visible_to(privacy), visible_to(privacy, "example.com/open")) == ({"proxy"}, EVERYBODY)

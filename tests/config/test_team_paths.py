@@ -20,9 +20,9 @@ TEAM, OTHER = swarm("team", "git.corp.example"), swarm("other", "*.corp.example,
 
 def test_path_belongs_to_the_first_joined_team_that_matches() -> None:
     shared = SharedPaths(swarms=(TEAM, OTHER))
-    assert shared.team_of("git.corp.example/a") == TEAM.setting
-    assert shared.team_of("www.corp.example/a") == OTHER.setting
-    assert shared.team_of("example.org/a") is None
+    assert shared.owner("git.corp.example/a") == TEAM.setting
+    assert shared.owner("www.corp.example/a") == OTHER.setting
+    assert shared.owner("example.org/a") is None
     assert shared.patterns() == "git.corp.example,*.corp.example,lib.example"
     assert shared.pattern_warnings("team") == []
     [note] = shared.pattern_warnings("other")
@@ -31,9 +31,9 @@ def test_path_belongs_to_the_first_joined_team_that_matches() -> None:
 
 def test_explicit_private_setting_excludes_paths_from_sharing() -> None:
     shared = SharedPaths(Patterns("git.corp.example/secret,lib.example"), (TEAM, OTHER))
-    assert shared.team_of("git.corp.example/secret") is None
+    assert shared.owner("git.corp.example/secret") is None
     assert shared.matches("git.corp.example/secret")
-    assert shared.team_of("git.corp.example/a") == TEAM.setting
+    assert shared.owner("git.corp.example/a") == TEAM.setting
     assert shared.patterns() == "git.corp.example,*.corp.example"
     [note] = shared.pattern_warnings("team")
     assert note.startswith("git.corp.example/secret is not shared")
@@ -42,9 +42,9 @@ def test_explicit_private_setting_excludes_paths_from_sharing() -> None:
 
 def test_goprivate_does_not_exclude_paths_from_sharing() -> None:
     environ = {"GOPRIVATE": "git.corp.example", "GOENV": "off", "PATH": ""}
-    assert SharedPaths.from_config(load_config({}, environ, lambda: environ), [TEAM]).team_of("git.corp.example/a")
+    assert SharedPaths.from_config(load_config({}, environ, lambda: environ), [TEAM]).owner("git.corp.example/a")
     explicit = load_config({"private": "git.corp.example"}, environ, lambda: environ)
-    assert SharedPaths.from_config(explicit, [TEAM]).team_of("git.corp.example/a") is None
+    assert SharedPaths.from_config(explicit, [TEAM]).owner("git.corp.example/a") is None
 
 
 @pytest.mark.slow

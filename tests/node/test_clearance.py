@@ -42,7 +42,7 @@ from tests.leaks import Secrets, sending_as
 from tests.loop_io import blocking_allowed
 from tests.mesh.link_pools import OTHER_SWARM, Echo, GetBytes, open_link_pools, read_all, soon
 from tests.polling import TIMEOUT
-from tests.privacy import FixedPrivacy
+from tests.privacy import FixedPrivacy, allow_all
 from tests.world import WIDGET, World, open_cluster, wait_until_connected, zip_h1
 
 PATTERN = "corp.example/Team"
@@ -356,7 +356,7 @@ def break_privacy(monkeypatch):
     def break_privacy():
         monkeypatch.setattr(Privacy, "_hides", lambda *_: False)
         monkeypatch.setattr(Privacy, "_is_listed", lambda *_, **__: False)
-        monkeypatch.setattr(Privacy, "_forbids_proxy", lambda *_: False)
+        monkeypatch.setattr(Privacy, "may_send_to_proxy", allow_all)
 
     return break_privacy
 

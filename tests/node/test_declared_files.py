@@ -18,8 +18,6 @@ from p2pmods.builds.projects.go_cache.cache_history import CacheHistory, CacheRe
 from p2pmods.builds.projects.known.registry import BuildSettings, Projects
 from p2pmods.builds.projects.requirements.needs import Needs
 from p2pmods.config import load_config
-from p2pmods.config.privacy.decision import Recipient, SendPurpose
-from p2pmods.config.privacy.path_review import Reason
 from p2pmods.config.privacy.privacy import Privacy
 from p2pmods.config.state import state_file
 from p2pmods.config.state.declared_files import Care, DeclaredFile
@@ -42,10 +40,9 @@ PUBLIC = "example.net/open"
 NEW = ModuleVersion("example.org/new", "v1.0.0")
 HIDE = {
     DeclaredFile.PRIVATE: lambda privacy, path: privacy.remember([lists_from_go_env({"GOPRIVATE": path})]),
-    DeclaredFile.UNCHECKED: lambda privacy, path: privacy.observations.record_without_sumdb([path]),
-    DeclaredFile.WITHHELD: lambda privacy, path: privacy.observations.save_review({path: Reason.OWNER}),
-    DeclaredFile.SUSPECTED: lambda privacy, path: privacy.observations.record_suspected([path]),
-    DeclaredFile.FIRMLY_WITHHELD: lambda privacy, path: privacy.observations.record_cloned_or_listed({path}),
+    DeclaredFile.UNCHECKED: lambda privacy, path: privacy.remember_unchecked([path]),
+    DeclaredFile.WITHHELD: lambda privacy, path: privacy.withhold([path]),
+    DeclaredFile.FIRMLY_WITHHELD: lambda privacy, path: privacy.withhold_firmly({path}),
 }
 SECRET, OTHER_SECRET = "git.corp.example/secret", "git.lab.example/secret"
 each_privacy_file = pytest.mark.parametrize("declared", [file for file in DeclaredFile if file.care is Care.PRIVACY])
@@ -119,11 +116,8 @@ def disk(tmp_path, monkeypatch):
 
 
 def is_hidden(privacy, declared, path=SECRET):
-    recipients = {
-        DeclaredFile.UNCHECKED: set(Recipient) - {Recipient.PROXY},
-        DeclaredFile.SUSPECTED: {Recipient.PUBLIC_SWARM},
-    }.get(declared, Recipient)
-    return not any(privacy.may_send(path, recipient, SendPurpose.BACKGROUND) for recipient in recipients)
+    may_prefetch = declared is not DeclaredFile.UNCHECKED and privacy.may_prefetch(path)
+    return not (may_prefetch or privacy.may_ask_sumdb(path) or privacy.may_tell_peers(path))
 
 
 def named(names):
@@ -131,7 +125,7 @@ def named(names):
 
 
 # The files of one case are lost together. A guarded file is lost alone, because another's loss might cover for it.
-GUARDED = named("PRIVATE UNCHECKED WITHHELD FIRMLY_WITHHELD SUSPECTED PROJECTS LAST_NEEDS")
+GUARDED = named("PRIVATE UNCHECKED WITHHELD FIRMLY_WITHHELD PROJECTS LAST_NEEDS")
 RETRIED = named("CATALOGS CACHE_HISTORY ROSTER USED VANISHED NAMES LOGINS")
 ESSENTIAL = named("CONFIG IDENTITY SETUP TOKENS")  # No node starts while one of these is damaged.
 CONTENT = named("MODULES PINNED")  # These are the protected files themselves.
@@ -176,8 +170,8 @@ async def check_restart(world, disk, lost):
         commands = node.node.commands
         for declared in HIDE:
             assert is_hidden(commands.privacy, declared, secret_of(declared)), (lost, declared)
-        assert not commands.privacy.may_send(LIB.path, Recipient.CHECKSUM_DATABASE), lost
-        assert not commands.privacy.may_send(LIB.path, Recipient.TEAM), lost
+        assert not commands.privacy.may_ask_sumdb(LIB.path), lost
+        assert not commands.privacy.may_tell_peers(LIB.path), lost
         exclusions = commands.projects.projects.locate_exclusions()
         assert exclusions.may_cover(locate(str(world.directory / "local"))), lost
         assert exclusions.may_cover(locate(str(world.directory / "cache"))) == (DeclaredFile.PROJECTS in lost)
@@ -186,7 +180,7 @@ async def check_restart(world, disk, lost):
             assert has(node, WIDGET), lost
             assert f"{WIDGET}.zip" in commands.projects.last_copies.record().names, lost
         if HIDE.keys().isdisjoint(lost):
-            assert commands.privacy.may_send(PUBLIC, Recipient.TEAM), lost
+            assert commands.privacy.may_tell_peers(PUBLIC), lost
         assert (await node.file(NEW, "zip")).status_code == 200, lost
         assert reason_not_to_delete(disk.data) is None  # The node has written no undeclared file.
 
@@ -275,7 +269,7 @@ def test_deleted_paths_stay_hidden_until_the_user_follows_the_hint(disk, declare
     receipt.unlink()
     privacy = disk.privacy()
     assert is_hidden(privacy, declared, OTHER_SECRET)
-    assert (privacy.may_send(PUBLIC, Recipient.TEAM), privacy.to_json()["problems"]) == (True, [])
+    assert (privacy.may_tell_peers(PUBLIC), privacy.to_json()["problems"]) == (True, [])
 
 
 @pytest.mark.parametrize("declared", GUARDED)
@@ -304,7 +298,7 @@ def test_a_read_error_loses_no_path_and_hides_the_others_only_until_a_restart(di
     HIDE[declared](privacy, OTHER_SECRET)
     privacy = disk.privacy()
     assert all(is_hidden(privacy, declared, path) for path in (SECRET, OTHER_SECRET))
-    assert privacy.may_send(PUBLIC, Recipient.TEAM)
+    assert privacy.may_tell_peers(PUBLIC)
 
 
 def test_a_read_error_does_not_replace_the_projects(disk, tmp_path):
@@ -352,7 +346,7 @@ def test_exactly_the_unsaved_paths_stay_hidden_after_kills(disk, declared):
         privacy = disk.privacy()
         assert bool(disk.traces()) == has_traces
         assert all(is_hidden(privacy, declared, path) for path in (SECRET, OTHER_SECRET))
-        assert privacy.may_send(PUBLIC, Recipient.TEAM)
+        assert privacy.may_tell_peers(PUBLIC)
         assert {file.flush() for file in privacy.files} == {None}
 
 
@@ -373,26 +367,26 @@ def test_unsaved_paths_stay_hidden_without_their_copy_until_the_user_follows_the
     for marker in disk.data.glob("*.behind"):
         assert any(marker.name in problem for problem in privacy.to_json()["problems"])
         marker.unlink()
-    assert disk.privacy().may_send(PUBLIC, Recipient.TEAM)
+    assert disk.privacy().may_tell_peers(PUBLIC)
 
 
 def test_a_copy_does_not_replace_what_an_earlier_release_has_saved_since(disk):
     disk.full = {disk.data}
-    disk.privacy().observations.record_without_sumdb([SECRET])
+    disk.privacy().remember_unchecked([SECRET])
     (disk.data / "unchecked.json").write_text(f'["{OTHER_SECRET}"]')
-    assert disk.privacy().observations.awaiting_evidence() == {SECRET, OTHER_SECRET}
+    assert disk.privacy().unchecked.all() == {SECRET, OTHER_SECRET}
     (disk.data / "unchecked.json").write_text('["*"]')
-    assert disk.privacy().is_possibly_private(PUBLIC)
+    assert disk.privacy().is_unchecked(PUBLIC)
 
 
 def test_an_unsaved_release_hides_no_other_path(disk):
     privacy = disk.privacy()
-    privacy.observations.save_review({SECRET: Reason.OWNER})
+    privacy.withhold([SECRET])
     disk.full = {disk.data, disk.fallback}
-    privacy.observations.record_public([SECRET])
-    privacy.observations.save_review({})
+    privacy.assume_public([SECRET])
+    privacy.withhold([])
     assert disk.refused
-    assert disk.privacy().may_send(PUBLIC, Recipient.TEAM)
+    assert disk.privacy().may_tell_peers(PUBLIC)
 
 
 @pytest.mark.parametrize("loss", ["damage", "reboot"])
@@ -409,7 +403,7 @@ def test_lost_patterns_are_reported_for_as_long_as_they_hide_everything(disk, lo
         (problem,) = privacy.to_json()["problems"]
         assert "`[]`" in problem
     file.write_text("[]")
-    assert disk.privacy().may_send(PUBLIC, Recipient.TEAM)
+    assert disk.privacy().may_tell_peers(PUBLIC)
     hide(disk.privacy(), "*")
     assert disk.privacy().to_json()["problems"] == []
 
@@ -424,7 +418,7 @@ def test_the_hint_for_a_deleted_file_is_enough_after_a_reboot(disk, declared):
     for path in [path for path in disk.data.iterdir() if f"{path} " in problem]:
         path.unlink()
     privacy = disk.privacy()
-    assert (privacy.may_send(PUBLIC, Recipient.TEAM), privacy.to_json()["problems"]) == (True, [])
+    assert (privacy.may_tell_peers(PUBLIC), privacy.to_json()["problems"]) == (True, [])
 
 
 def test_an_unguarded_file_that_is_read_only_once_is_still_saved_after_a_read_error(disk):

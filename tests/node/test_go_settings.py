@@ -8,7 +8,6 @@ import pytest
 import trio
 
 from p2pmods.config import load_config
-from p2pmods.config.privacy.decision import Recipient
 from p2pmods.config.privacy.privacy import Privacy
 from p2pmods.config.settings.load import load_private
 from p2pmods.config.state.setup_record import SetupRecord, write_setup_record
@@ -81,7 +80,7 @@ def test_the_upstream_changes_with_gonoproxy(machine, goproxy, is_set_up, restar
         assert machine.config.texts["upstream"] == CORP
     assert machine.recipient() == machine.recipient(WIDGET.path) == CORP
     machine.write(GOPROXY=PUBLIC)
-    assert not machine.privacy.route(SECRET.path).uses_proxies
+    assert not machine.privacy.may_ask_proxy(SECRET.path)
     assert machine.recipient(WIDGET.path) == PUBLIC
 
 
@@ -201,8 +200,8 @@ def test_remembered_patterns_yield_to_a_later_gonoproxy(machine, gonoproxy, rest
     if restart:
         machine.start()
     assert machine.recipient() == PUBLIC
-    assert not machine.privacy.may_send(SECRET.path, Recipient.TEAM)
-    assert not machine.privacy.may_send(SECRET.path, Recipient.CHECKSUM_DATABASE)
+    assert not machine.privacy.may_tell_peers(SECRET.path)
+    assert not machine.privacy.may_ask_sumdb(SECRET.path)
     machine.running = earlier
     assert machine.recipient() == "direct", "a running command does not yield"
     machine.running = []
@@ -230,7 +229,7 @@ def test_remembered_patterns_yield_to_the_checksum_database_only_on_purpose(mach
     machine.privacy.remember([lists_from_go_env({"GOPRIVATE": "git.corp.example"})])
     private = "git.corp.example" if is_sent else "other.example"
     machine.privacy.remember([lists_from_go_env({"GOPRIVATE": private, **later})])
-    assert machine.privacy.may_send(SECRET.path, Recipient.CHECKSUM_DATABASE) is is_sent
+    assert machine.privacy.may_ask_sumdb(SECRET.path) is is_sent
 
 
 def test_the_report_lists_the_goprivate_patterns_that_the_private_setting_omits(machine):

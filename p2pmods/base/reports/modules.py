@@ -122,7 +122,6 @@ class WhyReport(TypedDict):
     cooldown: NotRequired[CooldownReport | None]
     given: NotRequired[list[UploadReport]]  # uploads to teammates
     private: NotRequired[bool]  # whether the path is exempt from the checksum database
-    privacy: NotRequired[str | None]  # why the path is private or possibly private
     compiled: NotRequired[list[CompiledPackage]]
     projects: NotRequired[list[str]]  # the directories of this machine's projects that use it
     resting: NotRequired[list[str]]  # those of the resting projects that last used it

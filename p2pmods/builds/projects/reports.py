@@ -13,7 +13,7 @@ from p2pmods.base.util.repositories import ACTIVE, describe, repository_rows
 from p2pmods.builds.projects.gaps import Progress, gap_reports
 from p2pmods.builds.projects.known.known_project import UNREAD
 from p2pmods.builds.projects.retention.protections import Cause
-from p2pmods.config.privacy.path_review import Reason
+from p2pmods.builds.projects.review.path_review import Reason
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.protocol.replication.needs import Need
 

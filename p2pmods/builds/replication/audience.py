@@ -62,6 +62,6 @@ class Audience:
 
     def _find_owner(self, path: str) -> str | None:
         """Return the key of the team that shares a module path, or else the first one that calls it private."""
-        if (owner := self._shared.team_of(path)) is not None:
+        if (owner := self._shared.owner(path)) is not None:
             return self._keys[owner.name]
         return next((name for name, patterns in self._patterns.items() if patterns.matches(path)), None)

@@ -11,8 +11,6 @@ from dataclasses import dataclass
 from functools import cache
 from typing import TYPE_CHECKING
 
-from p2pmods.config.privacy.decision import Recipient
-
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -46,7 +44,7 @@ class Extras:
         for caller, need in uses:
             if (decision := decide(caller.private, need.path)).is_allowed:
                 found.setdefault(need, decision)
-        return {need: found[need] for need in found if need.h1 or self.privacy.may_send(need.path, Recipient.TEAM)}
+        return {need: found[need] for need in found if need.h1 or self.privacy.may_tell_peers(need.path)}
 
     def of_repositories(
         self, is_included: Callable[[Location], bool] = lambda _: True

@@ -82,7 +82,7 @@ class Downloader:
         if request.cached_only or not request.privacy.proxies:
             return False
         key = request.key
-        return self.privacy.must_keep_from_sumdb(key.module.path) and self.fetcher.local_files.is_held(key)
+        return self.privacy.is_newly_unchecked(key.module.path) and self.fetcher.local_files.is_held(key)
 
     async def _copy_or_get(self, request: FetchRequest, *, may_copy: bool) -> int:
         """Fetch a file, and return its size.
@@ -143,9 +143,7 @@ class RetrySchedule:
     def record(self, file: WantedFile, item: Missing, count: int, *, is_temporary: bool, is_unlisted: bool) -> None:
         """Schedule the attempt that follows attempt number `count`."""
         is_temporary |= self.gate.problem(for_others=False) is not None  # Its request may have been postponed.
-        is_soon = is_temporary and (
-            item.demand is Demand.OWN or self.privacy.route(file.key.module.path).uses_proxies
-        )
+        is_soon = is_temporary and (item.demand is Demand.OWN or self.privacy.may_ask_proxy(file.key.module.path))
         longest = self.limits.reread_interval if is_soon else self.limits.max_missing_delay
         is_urgent = is_temporary or item.is_required  # A mirror often has only what builds have read.
         delay = self._backoff(longest).delay(count) if is_urgent else longest
@@ -169,7 +167,7 @@ class RetrySchedule:
         own = {file for file in temporary if missing[file].demand is Demand.OWN}
         found: set[WantedFile] = set()
         if has_recovered:
-            found = own | {file for file in temporary if self.privacy.route(file.key.module.path).uses_proxies}
+            found = own | {file for file in temporary if self.privacy.may_ask_proxy(file.key.module.path)}
         if has_news:
             await self.gate.wait_for_builds()
             if self.teammates.has_returned():  # Its connection may still be too weak to answer `find_new`.
@@ -251,17 +249,14 @@ class Keeper:
             return None
         if self.problem is not None:
             return Progress.SUSPENDED
-        if not self._privacy.route(file.key.module.path).uses_proxies:
+        if not self._privacy.may_ask_proxy(file.key.module.path):
             return Progress.PRIVATE
         has_failed = file in self._retries.attempts and file not in self._arrived
         return Progress.FAILED if has_failed or not self._retries.was_online else Progress.FETCHING
 
     def _needs_plan(self) -> bool:
         if self._in_flight:  # Each download changes the inventory.
-            return (
-                self._wishes() != self._planned_wishes
-                or self._privacy.observations.doubts_version != self._planned_withheld
-            )
+            return self._wishes() != self._planned_wishes or self._privacy.withheld.version != self._planned_withheld
         return bool(self._arrived) or self._state() != self._planned_state
 
     async def _plan(self) -> None:
@@ -277,7 +272,7 @@ class Keeper:
         self._linkable = await trio.to_thread.run_sync(self._files.find_linkable, self._missing)
         self._planned_wishes = wishes
         self._planned_state = state
-        self._planned_withheld = self._privacy.observations.doubts_version
+        self._planned_withheld = self._privacy.withheld.version
         self._retries.keep_only({file for file, item in self._missing.items() if item == before.get(file)})
         for file in self._missing.keys() - before.keys():
             if self._files.inventory.is_lost(file.key):
@@ -352,7 +347,7 @@ class Keeper:
     def _needs_no_proxy(self, wishes: object, key: FileKey) -> bool:
         if self.problem is not None or self._wishes() != wishes:
             return True
-        return not self._privacy.route(key.module.path).uses_proxies or self._files.local_files.is_held(key)
+        return not self._privacy.may_ask_proxy(key.module.path) or self._files.local_files.is_held(key)
 
     def _wishes(self) -> object:
         return self._files.wishes(), self._overruled_count
@@ -405,7 +400,7 @@ class Keeper:
                 is_temporary = self._downloader.pacer.is_slowed or not self._retries.is_online()
         except FetchFailed as failure:
             is_outage = failure.verdict is FailureVerdict.UNAVAILABLE
-            is_temporary = is_outage or not self._privacy.route(key.module.path).uses_proxies
+            is_temporary = is_outage or not self._privacy.may_ask_proxy(key.module.path)
         finally:
             self._retries.record(file, item, count, is_temporary=is_temporary, is_unlisted=is_unlisted)
 

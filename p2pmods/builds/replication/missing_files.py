@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from p2pmods.builds.projects.known.known_project import UNREAD, distinct
 from p2pmods.builds.projects.known.privacy_hints import Search
 from p2pmods.builds.projects.retention.large_graphs import is_large
-from p2pmods.config.privacy.decision import Recipient
 from p2pmods.go.gomod.semver import is_pseudo_version, sort_key
 from p2pmods.protocol.replication.needs import Need
 from p2pmods.store.deletion_rule import Demand
@@ -174,9 +173,7 @@ class MissingFiles:
         names = {file.key for file in plan}
         for file, item in self.optional.find(kept).items():
             # The checksum database allows only one content, whatever the go.sum of a branch says.
-            if file.key not in names or (
-                file.h1 and not self.privacy.may_send(file.key.module.path, Recipient.CHECKSUM_DATABASE)
-            ):
+            if file.key not in names or (file.h1 and not self.privacy.may_ask_sumdb(file.key.module.path)):
                 plan.setdefault(file, item)
                 names.add(file.key)
         return self._without_withheld(plan)
@@ -266,7 +263,7 @@ class MissingFiles:
 
 def _can_fetch_info(privacy: Privacy, path: str) -> bool:
     """Return false if only version control has the file. A copy from a teammate brings its own."""
-    return privacy.may_send(path, Recipient.TEAM) or privacy.route(path).uses_proxies
+    return privacy.may_tell_peers(path) or privacy.may_ask_proxy(path)
 
 
 def _is_glance(project: KnownProject) -> bool:

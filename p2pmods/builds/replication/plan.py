@@ -19,7 +19,6 @@ from p2pmods.builds.replication.team_needs import (
     select_irreplaceable,
     sets_to_pass_on,
 )
-from p2pmods.config.privacy.decision import Recipient
 from p2pmods.go.gocmd.toolchain_selection import may_cause_switch
 from p2pmods.protocol.replication.catalogs import (
     MEMBER_QUOTA,
@@ -305,7 +304,7 @@ class Planner:
         machine has lost, or teammates would conclude that the project has moved on from it.
         """
         file, is_shared = own.get(need), bool(need.h1) and team.is_team_module(need.path)
-        if not is_shared and not self.privacy.may_send(need.path, Recipient.TEAM):
+        if not is_shared and not self.privacy.may_tell_peers(need.path):
             return None
         if file is not None and (is_shared or file.is_verified):
             return Need(need.name, need.h1 if is_shared else "", max(file.size, 1))
@@ -429,7 +428,8 @@ class Planner:
             announced = frozenset[Need]().union(*(item.needs for item in team.sets.values()))
             # A file is announced without its hash only if the checksum database records it.
             recorded = {need.path for need in announced if need.size and not need.h1}
-            self.privacy.observations.record_public(recorded)
+            self.privacy.unchecked.release(recorded)
+            self.privacy.assume_public(recorded)
             wanted = frozenset(filter(partial(self._may_keep, team), announced))
             found = {need for need, file in self.inventory.find(wanted).items() if file.is_verified or need.h1}
             here |= found
@@ -455,9 +455,7 @@ class Planner:
         """Return whether this machine's settings allow a copy of an announced file, whatever its announcer claims."""
         path = need.path
         is_allowed = (
-            team.role.announces and team.is_team_module(path)
-            if need.h1
-            else self.privacy.may_send(path, Recipient.TEAM)
+            team.role.announces and team.is_team_module(path) if need.h1 else self.privacy.may_tell_peers(path)
         )
         return need.size > 0 and is_allowed and not self.inventory.is_refused(need.name)
 

@@ -29,7 +29,6 @@ from p2pmods.base.concurrency.backoff import Backoff
 from p2pmods.base.concurrency.request_context import FetchPurpose, working_for
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import StoreError
-from p2pmods.config.privacy.decision import Recipient, SendPurpose
 from p2pmods.config.settings.network_policy import Purpose
 from p2pmods.protocol.replication.needs import Need
 from p2pmods.sources.upstream.blocked_versions import MAX_CONTROL_ZIPS, Availability, Controls, NotServed
@@ -212,8 +211,7 @@ class VanishedCheck:
     def _is_public(self, path: str, project_lists: set[PrivateLists]) -> bool:
         if any(lists.hides(path) for lists in project_lists):
             return False
-        is_public = self.privacy.counts_as_public(path) and not self.privacy.shared.is_proposed(path)
-        return is_public and self.privacy.may_send(path, Recipient.PROXY, SendPurpose.BACKGROUND)
+        return self.privacy.may_prefetch(path) and self.privacy.may_ask_proxy(path)
 
     def _may_send(self, key: FileKey, project_lists: set[PrivateLists]) -> bool:
         """Return whether the zip may be probed.

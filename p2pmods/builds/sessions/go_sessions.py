@@ -364,9 +364,7 @@ class GoSessions:
                 paths = (path for path, _ in pins.hashes)
                 await read(partial(self._review.keep_private, str(files.directory), paths, session.private))
                 if has_sumdb_mark(session.private):
-                    await trio.to_thread.run_sync(
-                        self._privacy.observations.record_without_sumdb, (path for path, _ in pins.hashes)
-                    )
+                    await trio.to_thread.run_sync(self._privacy.remember_unchecked, (path for path, _ in pins.hashes))
             has_no_go_sum = found is not None and (files is None or not files.sums)
             session.has_all_pins = pins is not None or has_no_go_sum
             if self._used_files.is_recording:
@@ -519,7 +517,7 @@ class GoSessions:
                 )
                 self._privacy.remember(private)
                 if has_sumdb_mark(private):
-                    self._privacy.observations.record_without_sumdb(path for path, _ in read_sums(files.sums).hashes)
+                    self._privacy.remember_unchecked(path for path, _ in read_sums(files.sums).hashes)
                 if self._projects.is_tool_clone(str(files.directory), command.environment):
                     paths = (path for path, _ in read_sums(files.sums).hashes)  # No later review will cover them.
                     self._review.keep_private(str(files.directory), paths, private, may_wait=True)

@@ -25,11 +25,9 @@ from p2pmods.base.errors import HashMismatch
 from p2pmods.base.util.listeners import Listeners
 from p2pmods.builds.projects.git.location import UNKNOWN, Location
 from p2pmods.builds.sessions.session_stats import SessionStats
-from p2pmods.config.privacy.privacy import Client
 from p2pmods.config.state.tokens import API_TOKEN_NAME
 from p2pmods.go.gocmd.upgrades import NO_UPGRADES, Upgrades
 from p2pmods.go.gomod.module import FileKind
-from p2pmods.go.gomod.paths import is_toolchain
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -81,7 +79,7 @@ class Session:
     last_used_at: float = 0.0
     first_request_at: float = math.inf  # on the trio clock
     has_failed_lookup: bool = False  # it did not get a tile of the checksum database, which `stats` omits
-    has_downloaded: bool = False  # it has received a go.mod or a zip other than a toolchain
+    has_downloaded: bool = False  # it has requested a go.mod or a zip other than a toolchain
     has_ended: bool = False
 
     @property
@@ -145,18 +143,7 @@ class Access:
         session = self.session
         return session.private if session is not None and (session.has_environment or session.is_in_advance) else None
 
-    def client(self, key: FileKey | None) -> Client:
-        """Describe a request to `Privacy`. `key` is the file that it may download, if any."""
-        session = self.session
-        is_download = key is not None and key.kind is not FileKind.INFO and not is_toolchain(key.module.path)
-        return Client(
-            is_download=is_download and not (self.is_provisional or self.is_offline),
-            is_remote=self.is_remote,
-            lacks_hash=key is not None and self._lacks_hash(key),
-            is_project_unread=session is not None and session.has_environment and not session.has_all_pins,
-        )
-
-    def _lacks_hash(self, key: FileKey) -> bool:
+    def lacks_hash(self, key: FileKey) -> bool:
         """Return whether the file has a hash, and the client's go.sum is known not to list it."""
         session = self.session
         if session is None or not (session.has_all_pins or session.is_in_advance):

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.config.privacy.decision import Recipient
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.proxy.fetch.probe_failure_filter import find_probes
 from p2pmods.proxy.fetch.recent_failures import MAX_OLD_ANSWERS
@@ -257,10 +256,7 @@ class SessionStats:
         # The dashboard polls the report during a download, so each path is matched only once.
         paths = {path for path, _ in source_by_module}
         self._is_verifiable.update(
-            {
-                path: privacy.may_send(path, Recipient.CHECKSUM_DATABASE)
-                for path in paths.difference(self._is_verifiable)
-            }
+            {path: privacy.may_ask_sumdb(path) for path in paths.difference(self._is_verifiable)}
         )
         private = {path for path in paths if not self._is_verifiable[path]}
         unproven = {key for key, (_, _, h1) in files.items() if h1 and key.module.path not in private}

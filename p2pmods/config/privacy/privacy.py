@@ -1,4 +1,4 @@
-"""Gathers the facts for `decision.py`, and above all which module paths are currently private.
+"""Decide which module paths are currently private.
 
 The name of a private module must never leak to a peer, a public proxy or the checksum database. The node cannot rely
 on its startup settings for this: the user can run `go env -w` at any time, and every shell can have its own
@@ -22,9 +22,15 @@ on its own initiative, namely asking peers and looking up checksums, still respe
 except those such as `*`. Nor does GONOSUMDB=* hide a module that is verified, that `go` has a checksum record of,
 or that a proxy has served as public.
 
-A path that no pattern matches may still be *possibly private*; see `decision.py` and `observations.py`. GOSUMDB=off
-applies to the work for a command or a project that has the setting, and to all other work while Go's own settings
-have it. A proxy before the upstream has the same effect; see `proxy_order.py`.
+GOSUMDB=off makes no path private, but *unchecked*: it is kept from the checksum database, and from peers, which
+would look it up. That applies to the work for a command or a project that has the setting, and to all other work
+while Go's own settings have it. The paths that such work uses stay unchecked; see `unchecked_paths.py`. Toolchains
+and paths that have a verified version are exempt, because the database knows them. A path is also unchecked while
+a proxy before the upstream may have it, and stays so if that proxy serves it; see `proxy_order.py`.
+
+A path is *withheld* if no pattern matches it, but a project suggests that it is private; see
+`builds/projects/review/path_review.py`. The node sends it nowhere unless a client requests it. The reference page on
+projects has a table of who may hear of a private, an unchecked and a withheld path.
 
 When in doubt, everything is private: if the saved lists are unreadable or too numerous, they are replaced by `*`.
 """
@@ -40,11 +46,10 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import structlog
 
-from p2pmods.base.concurrency.request_context import FetchPurpose, current_context, using_context
+from p2pmods.base.concurrency.request_context import current_context, using_context
 from p2pmods.base.errors import StoreError
-from p2pmods.config.privacy.decision import Facts, Recipient, SendPurpose, Verdict, decide
-from p2pmods.config.privacy.observations import Evidence, Observations
 from p2pmods.config.privacy.team_paths import SharedPaths
+from p2pmods.config.privacy.unchecked_paths import UncheckedPaths, read_saved_paths
 from p2pmods.config.settings.go_upstream import UpstreamChooser
 from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.state_file import StateFile
@@ -79,7 +84,7 @@ if TYPE_CHECKING:
 
 MAX_REMEMBERED_LISTS: Final = 1000  # distinct saved lists; beyond this, every path is treated as private
 MAX_REQUESTED_PATHS: Final = 100_000  # paths remembered as public again; beyond this, all are forgotten
-MAX_HIDDEN_PATHS: Final = 100_000  # paths that only a pattern such as `*` hides; beyond this, no more are recorded
+MAX_PUBLIC_PATHS: Final = 100_000  # paths known to be public; beyond this, no more are recorded
 # This is saved beside a `*` that replaces lost lists, to tell it from a user's own. It matches no path.
 _LOSS_MARK: Final = PrivateLists(no_sumdb=Patterns("patterns=lost"))
 
@@ -108,18 +113,6 @@ class Route(NamedTuple):
         return before_upstream(self.steps, self.upstream) != self.steps
 
 
-class Client(NamedTuple):
-    """What the node knows about a client's request, besides its patterns."""
-
-    is_download: bool = False  # it is for a go.mod or a zip
-    is_remote: bool = False
-    lacks_hash: bool = False  # the client's go.sum is known not to list the file
-    is_project_unread: bool = False  # the node has inspected the command, but could not read its project in time
-
-
-_UNKNOWN_CLIENT: Final = Client()
-
-
 class PrivacyDecision(NamedTuple):
     """Whose patterns govern one request for the module `path`, and its prefixes, in addition to the node's own.
 
@@ -133,8 +126,7 @@ class PrivacyDecision(NamedTuple):
     answers: object = None  # where a command may send the path, if that differs from other clients
     is_allowed: bool = True  # see `Privacy.for_project`
     is_sumdb_off: bool | None = None  # whether the command or project has GOSUMDB=off; None leaves it to the node
-    purpose: SendPurpose | None = None  # None leaves it to the task's `FetchPurpose`
-    client: Client = _UNKNOWN_CLIENT
+    lookup_rule: Callable[[str], bool] | None = None  # see `Privacy.forwarding_lookup`
     proxies: Steps = ()  # the GOPROXY entries to follow, unless they are just the upstream
     order: ProxyOrder | None = None  # the command's, for the prefetches that its request starts
 
@@ -147,8 +139,6 @@ class PrivacyDecision(NamedTuple):
 
 
 _NO_PATTERNS: Final = PrivacyDecision()
-_NO_FACTS: Final = Facts()
-_PRIVATE: Final = Facts(is_private=True)
 
 
 class _Reading(NamedTuple):
@@ -170,8 +160,9 @@ class _Reading(NamedTuple):
 class Privacy:
     """The current privacy rules, which must be consulted before any module path leaves this machine.
 
-    The question is `may_send`. The paths in `shared` are private, except that a proxy may be asked if Go's settings
-    call a path private and still send it to that proxy. `private` matches the paths in the `private` list.
+    Each recipient has its own question: `may_tell_peers`, `may_ask_proxy` and `may_ask_sumdb`. For the paths in
+    `shared`, every answer is no, except that a proxy may be asked if Go's settings call a path private and still
+    send it to that proxy. `private` matches the paths in the `private` list.
 
     Callers ask in order to choose a route. The clients ask again as they send; see the `clearance.py` next to each.
     """
@@ -199,12 +190,15 @@ class Privacy:
         )
         self._settings = PrivateLists(config.private, config.no_proxy, config.no_sumdb)
         self._follows_gosumdb = config.origins["sumdb"].startswith(("go env", "default"))
-        self.observations = Observations(config.data, self._is_known_to_sumdb)
+        self.unchecked = UncheckedPaths(config.data)
+        self.withheld = UncheckedPaths(config.data, DeclaredFile.WITHHELD)
+        self._firmly_withheld = UncheckedPaths(config.data, DeclaredFile.FIRMLY_WITHHELD)
+        self._assumed_public: set[str] = set()
         self._file = StateFile(config.data, DeclaredFile.PRIVATE)
         self._remembered = self._file.load(_parse_lists) or ()  # the lists of all commands seen so far
         if self._file.damage is not None:
             self._remembered += (EVERYTHING,) if self._file.is_held else (EVERYTHING, _LOSS_MARK)
-        self.files = self._file, *self.observations.files
+        self.files = self._file, self.unchecked.file, self.withheld.file, self._firmly_withheld.file
         for file in self.files if self._is_running else ():
             file.log_damage()
         readings = go.current()
@@ -217,8 +211,9 @@ class Privacy:
         self._history = (*self._remembered, self._reading.lists[0])
         self._history_lock = threading.Lock()  # for changes; never held during disk I/O
         self._requested: set[str] = set()  # the paths that the remembered lists no longer hide; see `record_request`
-        self._not_exempt: set[str] = set()  # the paths that a pattern such as `*` has hidden; see `_is_exempt`
-        self._revealed_count = 0  # how many of those have turned out to be public since
+        self._public: set[str] = set()  # the paths that a pattern such as `*` does not hide; see `_is_exempt`
+        self._not_exempt: set[str] = set()  # the paths that have been hidden because they were not in `_public`
+        self._revealed_count = 0  # how many of those have entered `_public` since
         self.shared = SharedPaths()  # the paths shared by this node's teams; `set_shared` replaces it
         self.private: PathMatcher = _Matcher(partial(self._is_listed, "private"))
 
@@ -261,18 +256,14 @@ class Privacy:
 
     def may_be_on_earlier_proxy(self, project_lists: Iterable[PrivateLists], path: str) -> bool:
         """Return whether `path` may be a private one that only the order of GOPROXY protects."""
-        return self.has_earlier_proxy(project_lists) and not (self.team_of(path) or self._is_known_to_sumdb(path))
+        return self.has_earlier_proxy(project_lists) and not (self.owner(path) or self._is_known_to_sumdb(path))
 
     def has_earlier_proxy(self, project_lists: Iterable[PrivateLists]) -> bool:
         """Return whether `go` tries another entry of GOPROXY before the upstream."""
         return bool(before_upstream(self.project_proxies(project_lists), self.upstream()))
 
     def serving(
-        self,
-        path: str,
-        client_lists: Sequence[PrivateLists] | None,
-        launcher_lists: Sequence[PrivateLists] = (),
-        client: Client = _UNKNOWN_CLIENT,
+        self, path: str, client_lists: Sequence[PrivateLists] | None, launcher_lists: Sequence[PrivateLists] = ()
     ) -> AbstractContextManager[None]:
         """Return a context in which the node serves a request for `path` by a command that has `client_lists`.
 
@@ -282,10 +273,9 @@ class Privacy:
         """
         is_sumdb_off = has_sumdb_mark(self._sessions() if client_lists is None else client_lists)
         orders = orders_of(launcher_lists if client_lists is None else client_lists)
-        purpose = SendPurpose.COMMAND if client_lists is not None or client.is_download else SendPurpose.QUERY
         if client_lists is None and not (is_sumdb_off or orders):
-            return _applying(PrivacyDecision(path, purpose=purpose, client=client))
-        decision = PrivacyDecision(path, client_lists, is_sumdb_off=is_sumdb_off, purpose=purpose, client=client)
+            return nullcontext()
+        decision = PrivacyDecision(path, client_lists, is_sumdb_off=is_sumdb_off)
         if any(lists.hides(path) for lists in self._remembered):
             decision = decision._replace(answers=self._changed_answers(decision))
         if is_sumdb_off != self._is_sumdb_off(_NO_PATTERNS):
@@ -305,11 +295,10 @@ class Privacy:
         )
         return _applying(decision.following(order.whole, self.upstream()))
 
-    def forwarding_lookup(self, path: str) -> AbstractContextManager[None]:
-        """Return a context for a client's own lookup of `path`."""
+    def forwarding_lookup(self, path: str, rule: Callable[[str], bool]) -> AbstractContextManager[None]:
+        """Return a context for a client's own lookup of `path`, in which `rule` replaces `may_ask_sumdb`."""
         decision = _decision_for(path)
-        answers = decision.answers, SendPurpose.LOOKUP, decision.client.is_remote
-        return _applying(decision._replace(path=path, purpose=SendPurpose.LOOKUP, answers=answers))
+        return _applying(decision._replace(path=path, lookup_rule=rule, answers=(decision.answers, rule)))
 
     def for_project(self, project_lists: Iterable[PrivateLists], path: str) -> PrivacyDecision:
         """Return the decision for background work on `path` on behalf of a project that has `project_lists`.
@@ -334,94 +323,34 @@ class Privacy:
         commands = self._client_lists_for(path) if decision.command_lists is None else decision.command_lists
         return not self._hides(chain(decision.project_lists, commands), path)
 
-    def may_send(self, path: str, recipient: Recipient, purpose: SendPurpose | None = None, *, url: str = "") -> bool:
-        """Return whether `path` may be sent. The `purpose` defaults to that of the calling task.
+    def may_tell_peers(self, path: str) -> bool:
+        """Return whether anyone may learn `path`. If not, the team that shares it still may; see `owner`."""
+        return self.may_prefetch(path) and not self.is_unchecked(path)
 
-        `url` names a particular proxy. Without it, the answer is about those in the path's `route`.
+    def may_prefetch(self, path: str) -> bool:
+        """Return whether `path` counts as public for all commands, is not withheld, and no team's policy hides it."""
+        if self.is_withheld(path):
+            return False
+        client_lists = chain(_decision_for(path).project_lists, self._client_lists_for(path))
+        return not self._hides(client_lists, path) and not self.shared.is_proposed(path)
+
+    def may_guess(self, path: str) -> bool:
+        """Like `may_prefetch`, but leave out a path that only other settings than the command's have protected."""
+        return self.may_prefetch(path) if self._skips_sumdb(_decision_for(path)) else self.may_tell_peers(path)
+
+    def may_ask_proxy(self, path: str) -> bool:
+        """Return whether `path` may be sent to the proxies in GOPROXY."""
+        return self.route(path).uses_proxies
+
+    def may_send_to_proxy(self, path: str, url: str) -> bool:
+        """Return whether `path` may be sent to the proxy at `url`.
+
+        A request keeps its proxies when GOPROXY changes, unless its path has become private since they were chosen.
         """
-        return self.verdict(path, recipient, purpose, url=url).may_send
-
-    def verdict(
-        self, path: str, recipient: Recipient, purpose: SendPurpose | None = None, *, url: str = ""
-    ) -> Verdict:
-        """Like `may_send`, but with the reason."""
-        decision = _decision_for(path)
-        purpose = purpose or _purpose_of(decision)
-        if recipient is Recipient.CHECKSUM_DATABASE:
-            is_private = self._forbids_lookup(path, decision, purpose)
-        elif recipient is Recipient.PROXY and purpose is not SendPurpose.GUESS:
-            is_private = self._forbids_proxy(path, url)
-        else:
-            client_lists = chain(decision.project_lists, self._client_lists_for(path))
-            is_private = self._hides(client_lists, path) or self.shared.is_proposed(path)
-        return decide(_PRIVATE if is_private else self._facts(path, decision), recipient, purpose)
-
-    def is_possibly_private(self, path: str) -> bool:
-        """Return whether something other than a pattern keeps `path` from the checksum database and from peers."""
-        decision = _decision_for(path)
-        return not decide(self._facts(path, decision), Recipient.TEAM, _purpose_of(decision)).may_send
-
-    def is_withheld(self, path: str) -> bool:
-        """Return whether something other than a pattern keeps background work from requesting `path`."""
-        return not decide(self._facts(path, _decision_for(path)), Recipient.PROXY, SendPurpose.BACKGROUND).may_send
-
-    def _facts(self, path: str, decision: PrivacyDecision) -> Facts:
-        """Gather the facts other than patterns. Most paths have none, and then cost no query of the index."""
-        observations = self.observations
-        doubt = observations.doubt(path)
-        skips_sumdb = self._skips_sumdb(decision)
-        is_kept_from_sumdb = observations.is_kept_from_sumdb(path)
-        is_suspected = decision.client.is_project_unread or observations.is_suspected(path) or self._was_private(path)
-        if not (doubt or skips_sumdb or is_kept_from_sumdb or is_suspected):
-            return _NO_FACTS
-        is_inspected = decision.command_lists is not None
-        return Facts(
-            is_verified=self._is_known_to_sumdb(path),
-            doubt=None if doubt is None or self.is_named(path) else doubt,
-            was_served=observations.has(Evidence.SERVED, path),
-            skips_sumdb=skips_sumdb,
-            is_kept_from_sumdb=is_kept_from_sumdb,
-            go_looks_up=self._go_looks_up(path, decision),
-            is_suspected=is_suspected,
-            is_inspected=is_inspected,
-            uses_public_proxy=is_inspected and not decision.proxies and self.has_default_upstream(),
-        )
-
-    def _was_private(self, path: str) -> bool:
-        """Return whether a pattern named `path` until a request lifted it, and nothing shows that it is public."""
-        if path not in self._requested or self.observations.has(Evidence.PUBLIC, path):
-            return False
-        return any(lists.narrowed().hides(path) for lists in self._remembered)
-
-    def _go_looks_up(self, path: str, decision: PrivacyDecision) -> bool:
-        if not decision.client.lacks_hash or decision.is_sumdb_off is not False or self._skips_sumdb(decision):
-            return False
-        if self.observations.is_cloned_or_listed(path):
-            return False
-        return not self._forbids_lookup(path, decision, SendPurpose.LOOKUP)
-
-    def _forbids_proxy(self, path: str, url: str) -> bool:
-        """A request keeps its proxies when GOPROXY changes, unless its path has become private meanwhile."""
         route = self.route(path)
-        if not url or any(step.url == url for step in route.steps):
-            return not route.uses_proxies
-        return not (self.counts_as_public(path) or self._former_reading.sends_private_path(path, url))
-
-    def _forbids_lookup(self, path: str, decision: PrivacyDecision, purpose: SendPurpose) -> bool:
-        """Return whether GONOSUMDB matches `path`. `go` looks up a toolchain in any case.
-
-        Other commands' patterns do not apply to a local client's own lookup. Even if its patterns are unknown, the
-        request shows that it has none such as `*`.
-        """
-        commands = None
-        if purpose is not SendPurpose.LOOKUP:
-            if any(lists.no_sumdb.matches(path) for lists in decision.project_lists):
-                return True
-        elif not decision.client.is_remote:
-            commands = decision.command_lists
-            if commands is None:
-                commands = [lists.narrowed() for lists in self._sessions()]
-        return not is_toolchain(path) and self._is_listed("no_sumdb", path, only=commands)
+        if any(step.url == url for step in route.steps):
+            return route.uses_proxies
+        return self.counts_as_public(path) or self._former_reading.sends_private_path(path, url)
 
     def route(self, path: str) -> Route:
         """Return where to request `path`. Use no other upstream for the request, since the settings may change."""
@@ -464,23 +393,48 @@ class Privacy:
         proxies = [step for step in self.upstream() if step.url is not None]
         return bool(proxies) and all(map(self._upstream.is_default, proxies))
 
+    def may_ask_sumdb(self, path: str) -> bool:
+        """Return whether `path` may be sent to the checksum database. `go` looks up a toolchain in any case."""
+        if any(lists.no_sumdb.matches(path) for lists in _decision_for(path).project_lists):
+            return False
+        return self.may_forward_remote_lookup(path) and not self.is_unchecked(path)
+
+    def may_send_lookup(self, path: str) -> bool:
+        """Return whether the calling task may look up `path`, for the node itself or in `forwarding_lookup`."""
+        rule = _decision_for(path).lookup_rule or self.may_ask_sumdb
+        return rule(path)
+
+    def may_forward_remote_lookup(self, path: str) -> bool:
+        """Return whether a remote client's lookup may be sent. The request shows that its GOSUMDB is not off."""
+        return is_toolchain(path) or not self._is_listed("no_sumdb", path)
+
+    def may_forward_lookup(self, path: str) -> bool:
+        """Return whether a lookup that a local client has requested may be sent to the checksum database.
+
+        Even if the client's patterns are unknown, the request shows that it has no pattern such as `*`.
+        """
+        commands = _decision_for(path).command_lists
+        if commands is None:
+            commands = [lists.narrowed() for lists in self._sessions()]
+        return is_toolchain(path) or not self._is_listed("no_sumdb", path, only=commands)
+
     def private_for_client(self, client_lists: Sequence[PrivateLists]) -> PathMatcher:
         """Return a matcher for the paths that are private for a client whose environment has `client_lists`.
 
-        Unlike `may_send`, this ignores the lists of other commands, whether they are running or have exited.
+        Unlike `may_tell_peers`, this ignores the lists of other commands, whether they are running or have exited.
         """
         return _Matcher(partial(self._hides, client_lists))
 
-    def team_of(self, path: str) -> SwarmSetting | None:
-        """Return the team that shares `path`, as `SharedPaths.team_of` does.
+    def owner(self, path: str) -> SwarmSetting | None:
+        """Return the team that shares `path`, as `SharedPaths.owner` does.
 
         Returns None while a command is running whose explicit `private` setting matches the path, and during
         the work for a project with such a setting.
         """
-        team = self.shared.team_of(path)
-        if team is None or any(lists.is_explicit and lists.private.matches(path) for lists in self._sessions()):
+        owner = self.shared.owner(path)
+        if owner is None or any(lists.is_explicit and lists.private.matches(path) for lists in self._sessions()):
             return None
-        return None if any(lists.is_explicit for lists in _decision_for(path).project_lists) else team
+        return None if any(lists.is_explicit for lists in _decision_for(path).project_lists) else owner
 
     def record_request(self, path: str, has_known_patterns: bool = True) -> None:
         """Record that a command requested `path`. It stops being private if only an exited command made it so.
@@ -496,32 +450,84 @@ class Privacy:
                 self._requested = set()
             self._requested.add(path)
 
+    def record_lookup(self, path: str) -> None:
+        """Record that the command being served needs a hash that its go.sum lacks, so that `go` would look it up."""
+        decision = _decision_for(path)
+        is_sumdb_on = decision.is_sumdb_off is False and not self._skips_sumdb(decision)
+        if (
+            is_sumdb_on
+            and self.unchecked.matches(path)
+            and not self.is_firmly_withheld(path)
+            and self.may_forward_lookup(path)
+        ):
+            self.unchecked.release([path])
+
+    def is_unchecked(self, path: str) -> bool:
+        """Return whether GOSUMDB=off or a doubt keeps `path` from the checksum database and from peers."""
+        applies = self._skips_sumdb(_decision_for(path)) or self.unchecked.matches(path)
+        return (applies and not self._is_known_to_sumdb(path)) or self.is_withheld(path)
+
+    def is_withheld(self, path: str) -> bool:
+        """Return whether `path` may be private although no pattern says so. A command's own request is exempt."""
+        has_doubt = self.is_firmly_withheld(path) or (
+            self.withheld.matches(path) and not self.is_assumed_public(path)
+        )
+        if not has_doubt or _decision_for(path).command_lists is not None:
+            return False
+        return not self.is_named(path) and not self._is_known_to_sumdb(path)
+
+    def is_firmly_withheld(self, path: str) -> bool:
+        """Return whether `go` has cloned `path` or a project calls it private, and no evidence says otherwise."""
+        return (
+            self._firmly_withheld.matches(path) and self.unchecked.matches(path) and not self._is_known_to_sumdb(path)
+        )
+
+    def withhold_firmly(self, paths: set[str]) -> None:
+        """Withhold paths even after `assume_public`, or once their clones are gone. Blocks."""
+        self._firmly_withheld.add(paths)
+        self.remember_unchecked(paths)
+
     def is_named(self, path: str) -> bool:
         """Return whether a pattern decides about `path`. An earlier command's `*` says nothing about it."""
         return self._hides((lists.narrowed() for lists in self._client_lists_for(path)), path)
 
-    def must_keep_from_sumdb(self, path: str) -> bool:
-        """Return whether the calling task must pass `path` to `record_without_sumdb` before it caches a file."""
-        is_new = self._skips_sumdb(_decision_for(path)) and not self.observations.is_saved_without_sumdb(path)
+    def is_assumed_public(self, path: str) -> bool:
+        return path in self._assumed_public and not self.is_firmly_withheld(path)
+
+    def assume_public(self, paths: Iterable[str]) -> None:
+        """End the doubt about paths that a request or trusted settings treat as public. Patterns still apply."""
+        for path in paths:
+            if len(self._assumed_public) < MAX_PUBLIC_PATHS:
+                self._assumed_public.add(path)
+            self.withheld.release([path])
+
+    def withhold(self, paths: Iterable[str]) -> None:
+        """Save `paths` as withheld, unless they are assumed to be public. Blocks."""
+        self.withheld.add(path for path in paths if not self.is_assumed_public(path))
+        self.withheld.save_releases()
+
+    def is_newly_unchecked(self, path: str) -> bool:
+        """Return whether the calling task must pass `path` to `remember_unchecked` before it caches a file."""
+        is_new = self._skips_sumdb(_decision_for(path)) and not self.unchecked.has(path)
         return is_new and not self._is_known_to_sumdb(path)
 
-    def record_delivery(self, path: str, *, is_from_proxy: bool) -> None:
-        """Record that the client whose request the calling task handles has received a file of `path`."""
-        decision, observations = _decision_for(path), self.observations
-        if any(lists.hides(path) for lists in decision.command_lists or ()):
-            return
-        if decision.client.is_download:
-            observations.record_confirmed([path])
-        if self._go_looks_up(path, decision):
-            observations.record_lookup(path)
-        if not is_from_proxy or decision.command_lists is None:
-            return
-        if self._hides(map(PrivateLists.narrowed, self._remembered), path):
-            return
-        observations.record_served(path)
-        if self.has_default_upstream() and not decision.proxies and not self._skips_sumdb(decision):
-            observations.record_public([path])
-        self._note_exempt(path)
+    def remember_unchecked(self, paths: Iterable[str]) -> None:
+        """Save paths that are used with GOSUMDB=off, so that later work does not look them up. Blocks."""
+        self.unchecked.add([path for path in set(paths) if not self._is_known_to_sumdb(path)])
+
+    def record_download(self, path: str) -> None:
+        """Record that a proxy has served a file of `path` for the request that the calling task handles."""
+        if _decision_for(path).command_lists is not None and not self._hides(
+            map(PrivateLists.narrowed, self._remembered), path
+        ):
+            was_withheld = self.is_firmly_withheld(path)
+            self._firmly_withheld.release([path])
+            decision = _decision_for(path)
+            is_from_public_proxy = self.has_default_upstream() and not decision.proxies
+            if was_withheld and is_from_public_proxy and not self._skips_sumdb(decision):
+                self.unchecked.release([path])
+        if _decision_for(path).command_lists is not None and self.may_tell_peers(path):
+            self._record_public(path)
 
     def reveal_recorded(self, paths: Iterable[str], has_record: Callable[[str], bool]) -> None:
         """Stop an earlier GONOSUMDB=* from hiding those of `paths` that have a record of the checksum database.
@@ -531,10 +537,9 @@ class Privacy:
         if not self._has_broad_patterns():
             return
         for path in paths:
-            is_hidden = not self.may_send(path, Recipient.CHECKSUM_DATABASE)
-            if is_hidden and not self._hides((), path) and has_record(path):
-                self.observations.record_public([path])
-                self._note_exempt(path)
+            is_hidden_by_commands = not self._hides((), path) and not self.may_ask_sumdb(path)
+            if is_hidden_by_commands and has_record(path):
+                self._record_public(path)
 
     def set_shared(self, shared: SharedPaths) -> None:
         """Replace the shared paths. Blocks.
@@ -568,12 +573,14 @@ class Privacy:
     def merge(self, data: Path) -> None:
         """Add the restrictions that a node has saved in the data directory `data`. Blocks. Raises BrokenFile."""
         self.remember([lists for lists in read_saved_lists(data) if lists not in self._remembered])
-        self.observations.merge(data)
+        self.remember_unchecked(read_saved_paths(data, DeclaredFile.UNCHECKED))
+        self._firmly_withheld.add(read_saved_paths(data, DeclaredFile.FIRMLY_WITHHELD))
+        self.withhold(read_saved_paths(data, DeclaredFile.WITHHELD))
 
     @property
     def state(self) -> tuple[object, ...]:
         """A value that changes whenever the set of private paths may have changed."""
-        counts = len(self._requested), self._revealed_count, self.observations.version
+        counts = len(self._requested), self._revealed_count, self.unchecked.version, self.withheld.version
         return self._current_node_lists(), self._remembered, counts, self.shared, self._is_sumdb_off(_NO_PATTERNS)
 
     def to_json(self) -> PrivacyReport:
@@ -600,14 +607,11 @@ class Privacy:
 
     def _changed_answers(self, decision: PrivacyDecision) -> tuple[object, ...] | None:
         """Return the answers to all questions about the decision's path, or None if it changes none of them."""
-        without = self._answers(decision.path)
+        questions = self.counts_as_public, self.may_tell_peers, self.may_ask_proxy, self.may_ask_sumdb, self.owner
+        without = tuple(bool(question(decision.path)) for question in questions)
         with _applying(decision):
-            answers = self._answers(decision.path)
+            answers = tuple(bool(question(decision.path)) for question in questions)
         return None if answers == without else answers
-
-    def _answers(self, path: str) -> tuple[bool, ...]:
-        recipients = self.may_send(path, Recipient.TEAM), self.may_send(path, Recipient.CHECKSUM_DATABASE)
-        return *recipients, self.counts_as_public(path), self.route(path).uses_proxies, bool(self.team_of(path))
 
     def _skips_sumdb(self, decision: PrivacyDecision) -> bool:
         earlier = before_upstream(decision.proxies, self.upstream()) if decision.proxies else ()
@@ -691,28 +695,21 @@ class Privacy:
         replaces_lost_lists = lists is EVERYTHING
         if replaces_lost_lists or not lists.no_sumdb.matches(path):
             return False
-        observations = self.observations
-        was_served = observations.has(Evidence.SERVED, path) and not observations.is_kept_from_sumdb(path)
-        if was_served or observations.has(Evidence.PUBLIC, path):
-            self._note_exempt(path)
-            return True
         with suppress(StoreError):
-            if self._has_broad_patterns() and self._is_verified(path):
-                self.observations.record_public([path])
-                self._note_exempt(path)
-                return True
-        if len(self._not_exempt) < MAX_HIDDEN_PATHS:
+            if path not in self._public and self._has_broad_patterns() and self._is_verified(path):
+                self._record_public(path)
+        if path not in self._public and len(self._not_exempt) < MAX_PUBLIC_PATHS:
             self._not_exempt.add(path)
-        return False
+        return path in self._public
 
     def _has_broad_patterns(self) -> bool:
         return any(lists.no_sumdb.text != lists.narrowed().no_sumdb.text for lists in self._remembered)
 
-    def _note_exempt(self, path: str) -> None:
-        """Change `state` if a pattern such as `*` has hidden `path` until now."""
-        if path in self._not_exempt:
-            self._not_exempt.discard(path)
-            self._revealed_count += 1
+    def _record_public(self, path: str) -> None:
+        if path not in self._public and len(self._public) < MAX_PUBLIC_PATHS:
+            self._public.add(path)
+            if path in self._not_exempt:
+                self._revealed_count += 1
 
     def _current_node_lists(self) -> tuple[PrivateLists, ...]:
         return self._current().lists if self._from_go else self._reading.lists
@@ -756,21 +753,10 @@ def current_decision() -> PrivacyDecision:
     return decision if isinstance(decision, PrivacyDecision) else _NO_PATTERNS
 
 
-def requested_by_outsider(path: str | None) -> AbstractContextManager[None]:
-    """Return a context for the request of a public-only client, which knows `path` already but changes no pattern."""
-    return nullcontext() if path is None else _applying(PrivacyDecision(path, purpose=SendPurpose.COMMAND))
-
-
 def _decision_for(path: str) -> PrivacyDecision:
     """Return the current decision if it is about `path` or a path below it."""
     decision = current_decision()
     return decision if decision.path and f"{decision.path}/".startswith(f"{path}/") else _NO_PATTERNS
-
-
-def _purpose_of(decision: PrivacyDecision) -> SendPurpose:
-    if decision.purpose is not None:
-        return decision.purpose
-    return SendPurpose.BACKGROUND if current_context().purpose is FetchPurpose.BACKGROUND else SendPurpose.QUERY
 
 
 def _applying(decision: PrivacyDecision) -> AbstractContextManager[None]:

@@ -86,7 +86,7 @@ class SharedPaths:
         """Return whether the patterns of any team make `path` private."""
         return any(swarm.all_patterns.matches(path) for swarm in self.swarms)
 
-    def team_of(self, path: str) -> SwarmSetting | None:
+    def owner(self, path: str) -> SwarmSetting | None:
         """Return the team that `path` belongs to, or None if it is public or must stay on this machine."""
         if self.excluded.matches(path):
             return None
@@ -100,9 +100,9 @@ class SharedPaths:
 
         If no team shares the path now, a cached file may have come from any of them.
         """
-        if (team := self.team_of(path)) is None:
+        if (owner := self.owner(path)) is None:
             return frozenset[str]().union(*self.removed.values())
-        return self.removed.get(team.team_id, frozenset())
+        return self.removed.get(owner.team_id, frozenset())
 
     def patterns(self) -> str:
         """Return the patterns that are shared with any team, except those that the `private` setting excludes."""

@@ -31,13 +31,11 @@ class DeclaredFile(Enum):
     PRIVATE = ("private.json", 64 * _MIB, "each module counts as private until a command requests it",
                "only the current patterns apply", Care.PRIVACY)
     UNCHECKED = ("unchecked.json", 64 * _MIB, "a module is verified only once `go` looks it up",
-                 "no path is kept from the checksum database", Care.PRIVACY)
+                 "no path is unchecked", Care.PRIVACY)
     WITHHELD = ("doubtful.json", 64 * _MIB, "each unverified module is withheld until a command requests it",
                 "no path is withheld", Care.PRIVACY)
     FIRMLY_WITHHELD = ("cloned.json", 64 * _MIB, "each module that unchecked.json lists is withheld",
-                       "no path is known to be cloned", Care.PRIVACY)
-    SUSPECTED = ("suspected.json", 64 * _MIB, "only modules that are known to be public go to the public swarm",
-                 "no path is suspected", Care.PRIVACY)
+                       "no path is firmly withheld", Care.PRIVACY)
     PROJECTS = ("projects.json", 512 * _MIB, "only the projects that you add are announced",
                 "no project is known or hidden", Care.GUARDED)
     # These two limits have room for a team that has used up its quota.

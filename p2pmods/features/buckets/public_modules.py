@@ -86,7 +86,7 @@ class BucketModules:
 
     def covers(self, path: str) -> bool:
         """Return whether the module is public and can be verified, so that the bucket may be asked for it."""
-        return self._privacy.counts_as_public(path) and not self._privacy.is_possibly_private(path)
+        return self._privacy.counts_as_public(path) and not self._privacy.is_unchecked(path)
 
     def is_promising(self, module: ModuleVersion) -> bool:
         """Return whether the bucket works and is not known to lack the version."""

@@ -19,7 +19,6 @@ from p2pmods.base.httpd.browser_guard import decode_path
 from p2pmods.base.httpd.message import FileBody, Response, text
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.builds.sessions.go_sessions import may_be_go
-from p2pmods.config.privacy.decision import Recipient
 from p2pmods.features.workshops.activity import GuestActivity
 from p2pmods.go.gocmd.toolchain_selection import toolchain_name
 from p2pmods.go.gomod.info import info_for_go
@@ -90,7 +89,7 @@ class Guests:
         is_found = response.status == HTTPStatus.OK
         if isinstance(route, SumdbRoute):
             return response if is_found else _checksum_miss(route, request)
-        is_missing = not (is_found or is_current) and self._privacy.may_send(module_path(route), Recipient.TEAM)
+        is_missing = not (is_found or is_current) and self._privacy.may_tell_peers(module_path(route))
         self.activity.record_result(route, is_missing=is_missing)
         if is_found and isinstance(route, FileRoute) and request.method == "GET":
             self._record_file(request.client, route.key, response)

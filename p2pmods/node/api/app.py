@@ -16,6 +16,8 @@ from p2pmods.builds.sessions.go_sessions import has_exited_unread
 from p2pmods.builds.sessions.session import Access, SessionRegistry
 from p2pmods.config.settings.self_address import FALLBACK_MARK
 from p2pmods.config.state.tokens import API_TOKEN_NAME
+from p2pmods.go.gomod.module import FileKind
+from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.node.api.authentication import CONTAINER, sent_secret
 from p2pmods.node.api.dashboard import STATIC_FILES, static_response
 from p2pmods.node.api.module_proxy_responses import CACHE_ONE_MINUTE, NO_STORE, adapted_to_client, unshared
@@ -44,7 +46,7 @@ if TYPE_CHECKING:
     from p2pmods.node.api.module_proxy import ModuleProxyApi
     from p2pmods.node.api.public_modules import PublicModulesApi
     from p2pmods.node.api.publishing import PublishApi
-    from p2pmods.node.api.routes import Route
+    from p2pmods.node.api.routes import ModuleRoute, Route
     from p2pmods.node.api.sumdb import SumdbApi
 
 MAX_CONTROL_BODY: Final = 32 << 20  # bytes; room for a 16 MiB go.sum encoded in JSON
@@ -187,6 +189,8 @@ class App:
         with self._foreground, access.waiting(), access.pending_request(describe_route(route)):
             if isinstance(route, NodeRoute):
                 return text(404, "not found")
+            if not (cached_only or access.is_offline or isinstance(route, SumdbRoute)):
+                self._record_evidence(route, access)
             if access.is_public_only:
                 return await self._apis.public_modules.respond(
                     route, access, cached_only=cached_only, client=request.client, target=path, falls_back=falls_back
@@ -199,12 +203,14 @@ class App:
                 self._privacy.record_request(module_path(route), has_known_patterns=access.private is not None)
             searches = self._searches
             proxy = self._apis.module_proxy
-            client = access.client(route.key if isinstance(route, FileRoute) and not cached_only else None)
-            launcher_lists = access.session.private if access.session else ()
             with (
-                self._privacy.serving(module_path(route), access.private, launcher_lists, client),
+                self._privacy.serving(
+                    module_path(route), access.private, access.session.private if access.session else ()
+                ),
                 searches.handling(route, access.session, request.client, proxy.is_package_path, proxy.find_copy),
             ):
+                if isinstance(route, FileRoute) and access.lacks_hash(route.key):
+                    self._privacy.record_lookup(route.key.module.path)
                 return await self._apis.module_proxy.respond(
                     route,
                     access,
@@ -214,6 +220,16 @@ class App:
                     import_paths=searches.targets(access.session),
                     falls_back=falls_back,
                 )
+
+    def _record_evidence(self, route: ModuleRoute, access: Access) -> None:
+        """Note a download. An editor requests other metadata even of cached modules, and often without GOPRIVATE."""
+        path = module_path(route)
+        is_download = isinstance(route, FileRoute) and route.key.kind is not FileKind.INFO and not is_toolchain(path)
+        is_hidden = any(lists.hides(path) for lists in access.private or ())
+        if (is_download or access.is_public_only) and not (is_hidden or access.is_provisional):
+            self._privacy.assume_public([path])
+        if is_download and access.session is not None:
+            access.session.has_downloaded = True
 
     def _authenticate(self, path: str, headers: Headers) -> tuple[Access | None, str]:
         """Return the request's access, or None if it lacks a valid credential, and the path without its prefixes."""

@@ -89,8 +89,10 @@ class BulkFetch:
         reason: str | None = None
         with (
             error_boundary("prefetch", file=str(key)) as boundary,
-            self._privacy.serving(key.module.path, self._access.private, client=self._access.client(key)),
+            self._privacy.serving(key.module.path, self._access.private),
         ):
+            if self._access.lacks_hash(key):
+                self._privacy.record_lookup(key.module.path)
             response = await self._module_proxy.respond(
                 FileRoute(key), self._access, cached_only=False, client="", target=f"/{key.url_path}"
             )

@@ -21,10 +21,8 @@ from p2pmods.base.errors import (
     ZipRefused,
 )
 from p2pmods.base.httpd.message import prerender
-from p2pmods.config.privacy.decision import Recipient
 from p2pmods.go.gomod.info import placeholder_version
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.node.api.module_proxy_responses import (
     Circumstances,
     explain_failure,
@@ -320,11 +318,9 @@ class ModuleProxyApi:
             session.stats.record(credited, pinned=pinned)
             if pinned and not result.proven:
                 self._pin(result, Pin(session.origin))
-        self._privacy.record_delivery(result.key.module.path, is_from_proxy=result.source is SourceKind.UPSTREAM)
+        if result.source is SourceKind.UPSTREAM:
+            self._privacy.record_download(result.key.module.path)
         has_checksum = result.key.kind is not FileKind.INFO
-        is_download = has_checksum and not (cached_only or access.is_offline or is_toolchain(result.key.module.path))
-        if is_download and session is not None:
-            session.has_downloaded = True
         if has_checksum and not result.proven and self._may_be_verified(result.key.module.path):
             self._unproven_deliveries.record(result.key, session.origin or client if session else client)
         self._store.traffic.count_served(credited.source, credited.size)
@@ -340,7 +336,7 @@ class ModuleProxyApi:
 
     def _may_be_verified(self, path: str) -> bool:
         """Return false for a team's private module. Any other path may be private only while one command runs."""
-        return self._privacy.team_of(path) is None or self._privacy.may_send(path, Recipient.CHECKSUM_DATABASE)
+        return self._privacy.owner(path) is None or self._privacy.may_ask_sumdb(path)
 
     def _audit(self, result: FetchResult, access: Access) -> None:
         """Log which token caused a download or received a file that may be private."""
@@ -364,7 +360,7 @@ class ModuleProxyApi:
         if result.key.kind is not FileKind.INFO or is_cached or not self._used_files.is_sharing:
             return
         key = FileKey(result.key.module, FileKind.MOD)
-        if self._privacy.team_of(key.module.path) is None:
+        if self._privacy.owner(key.module.path) is None:
             self._prefetcher.fetch_in_background(key)
         elif result.source in (SourceKind.VCS, SourceKind.UPSTREAM):
             with suppress(FetchFailed), trio.move_on_after(GO_MOD_TIMEOUT):

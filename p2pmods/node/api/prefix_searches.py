@@ -83,7 +83,7 @@ def withhold_parent_probe(route: ModuleRoute, access: Access, privacy: Privacy) 
 
     def may_ask_proxy(path: str) -> bool:
         with privacy.serving(path, access.private):
-            return privacy.route(path).uses_proxies
+            return privacy.may_ask_proxy(path)
 
     search = None if access.session is None else access.session.prefix_search
     probe = _as_probe(route)

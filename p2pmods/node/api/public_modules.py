@@ -43,8 +43,6 @@ from p2pmods.base.errors import (
     Unavailable,
 )
 from p2pmods.base.httpd.message import Response, text
-from p2pmods.config.privacy.decision import Recipient
-from p2pmods.config.privacy.privacy import requested_by_outsider
 from p2pmods.go.gomod.info import info_for_go, parse_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import module_path_prefixes
@@ -123,7 +121,7 @@ class PublicModulesApi:
     def is_public_file(self, result: FetchResult) -> bool:
         """Report whether the file is known to be public. Never waits."""
         key = result.key
-        if not self._privacy.may_send(key.module.path, Recipient.TEAM):
+        if not self._privacy.may_tell_peers(key.module.path):
             return False
         return result.proven or (key.kind is FileKind.INFO and self._sumdb.cached_proof(key.module) is not None)
 
@@ -138,23 +136,9 @@ class PublicModulesApi:
         falls_back: Callable[[], Awaitable[bool]] | None = None,
     ) -> Response:
         """Respond like `ModuleProxyApi` or `SumdbApi`, but as if no private module existed."""
-        is_request = not (cached_only or isinstance(route, SumdbRoute))
-        with requested_by_outsider(_named_path(route) if is_request else None):
-            return await self._respond(route, access, client, target, falls_back, cached_only=cached_only)
-
-    async def _respond(
-        self,
-        route: ModuleRoute | SumdbRoute,
-        access: Access,
-        client: str,
-        target: str,
-        falls_back: Callable[[], Awaitable[bool]] | None,
-        *,
-        cached_only: bool,
-    ) -> Response:
         if self._has_no_sumdb:
             return _forbidden(access, "no module counts as public, because this server has no checksum database")
-        if (path := _named_path(route)) is not None and not self._privacy.may_send(path, Recipient.TEAM):
+        if (path := _named_path(route)) is not None and not self._privacy.may_tell_peers(path):
             return _forbidden(access, "this path matches the server's patterns for private modules")
         try:
             match route:

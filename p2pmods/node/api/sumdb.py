@@ -16,8 +16,6 @@ from p2pmods.base.errors import (
     Unavailable,
 )
 from p2pmods.base.httpd.message import Response, text
-from p2pmods.config.privacy.decision import Recipient, SendPurpose
-from p2pmods.config.privacy.privacy import Client
 from p2pmods.go.gomod.module import ModuleVersion, unescape_path, unescape_version
 from p2pmods.go.sumdb.records import format_lookup, parse_lookup
 from p2pmods.go.sumdb.tiles import parse_tile_path
@@ -100,17 +98,17 @@ class SumdbApi:
         privacy = self._privacy
         if not access.is_remote:
             privacy.record_request(module.path, has_known_patterns=access.private is not None)
-        client = Client(is_remote=access.is_remote, lacks_hash=True)
-        with privacy.serving(module.path, access.private, client=client):
-            if not privacy.may_send(module.path, Recipient.CHECKSUM_DATABASE, SendPurpose.LOOKUP):
+        is_allowed = privacy.may_forward_remote_lookup if access.is_remote else privacy.may_forward_lookup
+        with privacy.serving(module.path, access.private):
+            if not is_allowed(module.path):
                 reason = f"{module.path} is private (it matches no_sumdb), so it is not looked up"
                 raise Refused(sumdb.name, reason, advice="add the module to GONOSUMDB" if access.is_remote else "")
             try:
                 response = await sumdb.lookup(module)  # shares a request with the node's own lookup
             except Withheld:
-                with privacy.forwarding_lookup(module.path):
+                with privacy.forwarding_lookup(module.path, is_allowed):
                     response = await sumdb.lookup(module)
-        privacy.observations.record_public([module.path])
+        privacy.unchecked.release([module.path])
         return _with_oldest_head(sumdb, response) if is_for_guest() else response
 
 

@@ -17,7 +17,6 @@ from p2pmods.builds.projects.known.registry import BuildSettings
 from p2pmods.builds.projects.reports import used_by, users_of
 from p2pmods.builds.projects.requirements.needs import reported_needs
 from p2pmods.config.policy.marks import MarkState
-from p2pmods.config.privacy.decision import Recipient, SendPurpose
 from p2pmods.config.state.joined_swarms import PrivateSwarm
 from p2pmods.config.values.machine_labels import MAX_NAME_LENGTH
 from p2pmods.config.values.private_lists import MAX_LIST_LENGTH
@@ -138,9 +137,6 @@ async def _why(node: CommandTarget, request: ControlRequest) -> WhyReport:
         report["protected"] = await trio.to_thread.run_sync(reports.last_copies.protections, {f"{module}.zip"})
     report["vanished"] = vanished[0] if vanished else None
     report["private"] = node.commands.is_private(module.path)
-    if (privacy := node.commands.privacy) is not None:
-        verdict = privacy.verdict(module.path, Recipient.PUBLIC_SWARM, SendPurpose.BACKGROUND)
-        report["privacy"] = None if verdict.may_send else verdict.reason
     if compiled := await trio.to_thread.run_sync(node.commands.compiled.find, str(module)):
         report["compiled"] = compiled
     return report

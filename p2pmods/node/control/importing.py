@@ -30,7 +30,6 @@ from p2pmods.base.errors import (
     ZipRefused,
     problem_of,
 )
-from p2pmods.config.privacy.decision import Recipient
 from p2pmods.go.gomod.info import format_info, parse_info, synthesize_info, version_and_time
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.go.gomod.paths import is_toolchain
@@ -157,9 +156,7 @@ class Importer:
         for module in {key.module for key in missing if self.prover.needs_proof(key)}:
             with suppress(SourceError, SumdbError):
                 await self.sumdb.prove_from(module, log)
-        private = {
-            key.module for key in missing if not self.privacy.may_send(key.module.path, Recipient.CHECKSUM_DATABASE)
-        }
+        private = {key.module for key in missing if not self.privacy.may_ask_sumdb(key.module.path)}
         return {
             "files": [str(key) for key in keys if key in missing or key.module in private],
             "private": [str(key) for key in keys if key.module in private],
@@ -178,8 +175,8 @@ class Importer:
         async def import_one(module: ModuleVersion, keys: list[FileKey]) -> None:
             async with limiter:
                 with using_reserved_space(), self.privacy.serving(module.path, None):
-                    if self.privacy.must_keep_from_sumdb(module.path):
-                        await trio.to_thread.run_sync(self.privacy.observations.record_without_sumdb, [module.path])
+                    if self.privacy.is_newly_unchecked(module.path):
+                        await trio.to_thread.run_sync(self.privacy.remember_unchecked, [module.path])
                     results.extend(await self._import_module(job, log, module, keys))
 
         async with trio.open_nursery() as nursery:
@@ -241,7 +238,7 @@ class Importer:
         return (
             job.trusts_private
             and not self.privacy.counts_as_public(module.path)
-            and not self.privacy.may_send(module.path, Recipient.CHECKSUM_DATABASE)
+            and not self.privacy.may_ask_sumdb(module.path)
             and {FileKind.MOD, FileKind.ZIP} <= {key.kind for key in keys}
             and await self._signed_hash(job, FileKey(module, FileKind.ZIP)) is None
         )

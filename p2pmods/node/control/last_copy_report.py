@@ -25,7 +25,7 @@ def last_copy_report(commands: StoreCommands, team: str | None) -> LastCopiesRep
     store, last_copies, privacy = commands.store, commands.projects.last_copies, commands.privacy
 
     def is_shared(path: str) -> bool:
-        owner = None if privacy is None else privacy.shared.team_of(path)
+        owner = None if privacy is None else privacy.shared.owner(path)
         return owner is not None and owner.name == team
 
     zips = last_copies.only_here(team, is_shared)

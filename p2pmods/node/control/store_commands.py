@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from p2pmods.base.errors import StoreError
-from p2pmods.config.privacy.decision import Recipient
 from p2pmods.node.control.store_reports import status_report
 
 if TYPE_CHECKING:
@@ -81,7 +80,7 @@ class StoreCommands:
 
     def is_unverifiable(self, path: str) -> bool:
         """Return whether the node must not look up the module in the checksum database."""
-        return self.privacy is not None and not self.privacy.may_send(path, Recipient.CHECKSUM_DATABASE)
+        return self.privacy is not None and not self.privacy.may_ask_sumdb(path)
 
     def is_private(self, path: str) -> bool:
         """Return whether a pattern makes the module private. One that is only withheld may well be public."""

@@ -22,7 +22,6 @@ from p2pmods.base.concurrency.request_context import FetchPurpose, working_for
 from p2pmods.base.concurrency.singleflight import SharedWork
 from p2pmods.base.concurrency.waiting_clients import Waiters, current_waiters, needed_while
 from p2pmods.base.errors import FailureVerdict, SourceError, StoreError
-from p2pmods.config.privacy.decision import Recipient, SendPurpose
 from p2pmods.config.privacy.privacy import current_decision
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.go.gomod.paths import is_toolchain
@@ -166,14 +165,11 @@ class Prefetcher:
             async with self._idle_lock:  # A command may leave hundreds of these tasks, and only one needs to poll.
                 await self._prover.wait_burst_end()
             async with self._background_limiter, self._pacer.turn():
-                if self._may_guess(key.module.path) and await self._may_fetch():
+                if self._privacy.may_prefetch(key.module.path) and await self._may_fetch():
                     with suppress(FetchFailed, StoreError):
                         await self._fetcher.get(FetchRequest(key, purpose=FetchPurpose.BACKGROUND))
 
         self._nursery.start_soon(fetch)
-
-    def _may_guess(self, path: str) -> bool:
-        return self._privacy.may_send(path, Recipient.PROXY, SendPurpose.GUESS)
 
     def _on_miss(self, plan: PrefetchPlan) -> None:
         if not plan.has_missed:
@@ -181,7 +177,7 @@ class Prefetcher:
             self._nursery.start_soon(self._activate, plan)
 
     def _prepare(self, plan: PrefetchPlan, path: str) -> None:
-        if not plan.is_prepared and self._may_guess(path):
+        if not plan.is_prepared and self._privacy.may_prefetch(path):
             plan.is_prepared = True
             for preparation in self._preparations if plan.intent.queries_versions else ():
                 self._nursery.start_soon(self._run_preparation, preparation)
@@ -206,8 +202,7 @@ class Prefetcher:
         While peers deliver its files, they send the records along.
         """
         is_expected = plan.intent.queries_versions and plan.request_h1(key) is None
-        is_allowed = is_expected and self._privacy.may_send(key.module.path, Recipient.TEAM)
-        if is_allowed and not self._expects_peers(plan, key):
+        if is_expected and self._privacy.may_tell_peers(key.module.path) and not self._expects_peers(plan, key):
             self._prover.store_record(key)
 
     def _expects_peers(self, plan: PrefetchPlan, key: FileKey) -> bool:
@@ -268,7 +263,7 @@ class Prefetcher:
     async def _prefetch(self, plan: PrefetchPlan, job: Job) -> None:
         """Raises Unresponsive and StoreError."""
         path = path_of(job)
-        is_allowed = plan.may_name(path) and self._may_guess(path) and not is_toolchain(path)
+        is_allowed = plan.may_name(path) and self._privacy.may_guess(path) and not is_toolchain(path)
         if plan.is_stopped or job in plan.requested or not is_allowed:
             plan.refund(job)
         elif isinstance(job, Versions):

@@ -26,7 +26,6 @@ from p2pmods.base.concurrency.waiting_clients import has_waiting_client
 from p2pmods.base.errors import StoreError
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.policy.marks import UPSTREAM_STATES, VersionRefused
-from p2pmods.config.privacy.observations import Evidence
 from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.sources.upstream.blocked_versions import Availability
 from p2pmods.sources.upstream.errors import MalwareRefusal, PolicyRefusal
@@ -96,14 +95,9 @@ class UpstreamBlockCheck:
             and not self._store.verdicts.is_fresh(key.module, self._upstream.id)
             and not self._upstream.is_forced_offline
             and self._privacy.counts_as_public(key.module.path)
-            and not self._is_cloned_or_listed(key.module.path)
+            and not self._privacy.is_firmly_withheld(key.module.path)
             and not any(held.source.kind is SourceKind.PUBLISHED for held in self._store.indexed_copies(key))
         )
-
-    def _is_cloned_or_listed(self, path: str) -> bool:
-        """Return whether `path` is probably private, and no proxy has served it."""
-        observations = self._privacy.observations
-        return observations.is_cloned_or_listed(path) and not observations.has(Evidence.SERVED, path)
 
     def start(self, key: FileKey) -> None:
         """Start the probe for a zip that peers are about to send, so that it runs in parallel with the download."""

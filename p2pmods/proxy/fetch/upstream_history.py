@@ -168,7 +168,7 @@ class UpstreamHistory:
     def _takes_same_login(self, path: str, other: str) -> bool:
         """A host also serves public modules, and those of other organizations, to users who have no access here."""
         privacy = self._privacy
-        if privacy.team_of(path) != privacy.team_of(other):
+        if privacy.owner(path) != privacy.owner(other):
             return False
         return privacy.counts_as_public(path) == privacy.counts_as_public(other)
 
@@ -189,7 +189,7 @@ class UpstreamHistory:
         is_from_bucket = any(file.source.shown_kind is SourceKind.BUCKET for file in zips)
         if not is_from_bucket and module.version in self._store.imported_versions(module.path, ""):
             return True
-        if self._privacy.team_of(module.path) is None or (source != VCS and access is PastAccess.MODULE):
+        if self._privacy.owner(module.path) is None or (source != VCS and access is PastAccess.MODULE):
             return False
         with suppress(FetchFailed, MalformedData), working_for(FetchPurpose.UNSOLICITED):
             info = parse_info(await self._fetcher.read(module, FileKind.INFO, cached_only=cached_only))

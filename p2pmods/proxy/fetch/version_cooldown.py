@@ -23,7 +23,6 @@ import trio
 from p2pmods.base.concurrency.singleflight import gather
 from p2pmods.base.errors import FailureVerdict, MalformedData, SourceError, StoreError, SumdbError
 from p2pmods.base.util.bounded_dict import BoundedDict
-from p2pmods.config.privacy.decision import Recipient
 from p2pmods.go.gomod import semver
 from p2pmods.go.gomod.info import parse_info, parse_time
 from p2pmods.go.gomod.module import FileKind, ModuleVersion
@@ -135,7 +134,7 @@ class Cooldown:
         growth, today = self._sumdb.growth, self._today()
         oldest = growth.first_day(0, today=today)
         with trio.move_on_after(self._limits.age_timeout):
-            if oldest is None or today <= oldest + self._days or self._privacy.is_possibly_private(module.path):
+            if oldest is None or today <= oldest + self._days or self._privacy.is_unchecked(module.path):
                 return Age(await self._info_day(module))
             try:
                 record = (self._sumdb.cached_proof(module) or await self._prove(module)).record_id
@@ -147,9 +146,9 @@ class Cooldown:
     async def _prove(self, module: ModuleVersion) -> Proof:
         """Look up a version for the calling command, to which the patterns of other commands do not apply."""
         privacy = self._privacy
-        if privacy.may_send(module.path, Recipient.CHECKSUM_DATABASE):
+        if privacy.may_ask_sumdb(module.path):
             return await self._sumdb.prove(module)
-        with privacy.forwarding_lookup(module.path):
+        with privacy.forwarding_lookup(module.path, privacy.may_forward_lookup):
             return await self._sumdb.prove(module)
 
     async def report(self, module: ModuleVersion) -> CooldownReport | None:

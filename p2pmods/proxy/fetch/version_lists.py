@@ -45,7 +45,6 @@ from p2pmods.base.errors import (
 )
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.policy.marks import Mark, MarkState
-from p2pmods.config.privacy.decision import Recipient
 from p2pmods.go.gocmd.upgrades import NO_UPGRADES, Upgrades
 from p2pmods.go.gomod.info import info_for_go, parse_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
@@ -249,8 +248,8 @@ class VersionLists:
                 return True
         if cached_only:
             return False
-        if not self._privacy.may_send(path, Recipient.TEAM):  # Its prefixes would reveal a part of it.
-            parents = [parent for parent in parents if not self._privacy.may_send(parent, Recipient.TEAM)]
+        if not self._privacy.may_tell_peers(path):  # Its prefixes would reveal a part of it.
+            parents = [parent for parent in parents if not self._privacy.may_tell_peers(parent)]
         known = await gather({parent: partial(self._find_known_for, parent, query) for parent in parents})
         for parent in parents:  # The innermost comes first, so that the search does not wait for another one's zip.
             if await self._is_in_known_module(parent, known[parent], query, path):

@@ -29,7 +29,6 @@ from p2pmods.base.concurrency.waiting_clients import as_waiting_client, timeout_
 from p2pmods.base.errors import NotFound, PeerError, SourceError, StoreError, SumdbError, Unavailable, describe_error
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.policy.marks import VersionRefused
-from p2pmods.config.privacy.decision import Recipient
 from p2pmods.config.settings.network_policy import NetworkPolicy, Purpose
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.paths import is_toolchain
@@ -136,10 +135,9 @@ class Prover:
 
     def needs_proof(self, key: FileKey) -> bool:
         """Return whether this file is verified against the database, as a public module's `.mod` and zip are."""
-        return not self._is_disabled and key.kind is not FileKind.INFO and self._may_look_up(key.module.path)
-
-    def _may_look_up(self, path: str) -> bool:
-        return self._privacy.may_send(path, Recipient.CHECKSUM_DATABASE)
+        return (
+            not self._is_disabled and key.kind is not FileKind.INFO and self._privacy.may_ask_sumdb(key.module.path)
+        )
 
     def start(self, module: ModuleVersion) -> SharedWork[Proof]:
         """Start or join the lookup of a version's record. The cached files are compared with it when it arrives."""
@@ -200,8 +198,8 @@ class Prover:
 
         Every download passes here before it is cached, so this also keeps one with GOSUMDB=off out of the queue.
         """
-        if self._privacy.must_keep_from_sumdb(key.module.path):
-            await trio.to_thread.run_sync(self._privacy.observations.record_without_sumdb, [key.module.path])
+        if self._privacy.is_newly_unchecked(key.module.path):
+            await trio.to_thread.run_sync(self._privacy.remember_unchecked, [key.module.path])
         if not self.needs_proof(key):
             return []
         proof = self._sumdb.cached_proof(key.module)
@@ -382,7 +380,8 @@ class Prover:
 
         with (
             self._store.file_rows.on_change.subscribed(on_rows_changed),
-            self._privacy.observations.on_change.subscribed(wake_soon),
+            self._privacy.unchecked.on_change.subscribed(wake_soon),
+            self._privacy.withheld.on_change.subscribed(wake_soon),
             self._network.on_change.subscribed(self.wake),
         ):
             await self._run_rounds()
@@ -436,14 +435,14 @@ class Prover:
 
     def _find_due(self, public: frozenset[str]) -> list[ModuleVersion]:
         self.spared = self._find_spared()
-        return self._store.unproven_due(self._limits.batch_size, self._may_look_up, public, self.spared)
+        return self._store.unproven_due(self._limits.batch_size, self._privacy.may_ask_sumdb, public, self.spared)
 
     def _has_failed(self, state: _Round) -> bool:
         return state.failures_in_a_row >= self._limits.max_failures
 
     async def _prove_pinned(self, state: _Round) -> None:
         """Look up the files that only a go.sum pins. They are not in the store's queue."""
-        keys = await trio.to_thread.run_sync(self._store.pinned.requested, self._may_look_up)
+        keys = await trio.to_thread.run_sync(self._store.pinned.requested, self._privacy.may_ask_sumdb)
         modules, now = {key.module for key in keys}, trio.current_time()
         due = [module for module in modules if self._pinned_due.get(module, now) <= now]
         for start in range(0, len(due), self._limits.batch_size):

@@ -11,9 +11,8 @@ The first alone would cover little, because `go` stores no records while go.sum 
 
 The first two also release a path that was used with GOSUMDB=off.
 
-The node links a project's files into the store unasked, so there a stored file is no evidence. Instead,
-`Observations` knows which paths Go's public proxy has served, or a teammate has verified. A host such as golang.org
-counts too.
+The node links a project's files into the store unasked, so there a stored file is no evidence. Instead, `Privacy`
+knows which paths were requested or announced as verified by a teammate. A host such as golang.org counts too.
 """
 
 from __future__ import annotations
@@ -25,9 +24,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.base.concurrency.supervision import stop_if_cancelled
 from p2pmods.base.errors import StoreError
-from p2pmods.config.privacy.decision import Recipient
-from p2pmods.config.privacy.observations import Evidence
-from p2pmods.config.privacy.saved_paths import MAX_PATHS
+from p2pmods.config.privacy.unchecked_paths import MAX_PATHS
 from p2pmods.config.values.team_patterns import is_on_public_host
 from p2pmods.go.gomod.modfile import MAX_GO_MOD
 from p2pmods.go.gomod.module import FileKey, FileKind, escape_path
@@ -74,31 +71,31 @@ class PublicPaths:
         try:
             paths = self._store.file_rows.unproven_in_module_cache()
             self._privacy.reveal_recorded(paths, self._has_record)
-            candidates = {path for path in paths if self._privacy.may_send(path, Recipient.CHECKSUM_DATABASE)}
-            awaiting = self._privacy.observations.awaiting_evidence()
+            candidates = set(filter(self._privacy.may_ask_sumdb, paths))
+            unchecked, withheld = self._privacy.unchecked.all(), self._privacy.withheld.all()
             unrequested = {path for path in candidates - self.public if not paths[path]}
-            unknown = self._unrecorded(unrequested | awaiting)
+            unknown = self._unrecorded(unrequested | unchecked | withheld)
         except StoreError:
             self._privacy_state, self.withheld = None, frozenset()
             raise
         self.public, self.withheld = frozenset(candidates - unknown), frozenset(unknown)
-        self._privacy.observations.record_public(awaiting - unknown)
+        self._privacy.unchecked.release(unchecked - unknown)
+        self._privacy.assume_public(withheld - unknown)
 
     def is_obvious(self, path: str) -> bool:
         """Return whether there is evidence for a project's path that needs no search. Raises StoreError."""
         return (
-            self._privacy.observations.has(Evidence.PUBLIC, path)
+            self._privacy.is_assumed_public(path)
             or is_on_public_host(path)
             or self._store.file_rows.has_proven_mod(path)
         )
 
     def without_evidence(self, paths: set[str], unless: Callable[[str], bool] = lambda _path: False) -> set[str]:
         """Return those of a project's `paths` that are not known to be public. Blocks. Raises StoreError."""
-        observations = self._privacy.observations
-        candidates = {path for path in paths if not observations.has(Evidence.PUBLIC, path) and not unless(path)}
+        candidates = {path for path in paths if not self._privacy.is_assumed_public(path) and not unless(path)}
         to_search = {path for path in candidates if not self.is_obvious(path)}
         unknown = self._unrecorded(to_search) if to_search else set()
-        observations.record_public({path for path in candidates - unknown if not is_on_public_host(path)})
+        self._privacy.assume_public(candidates - unknown)
         return unknown
 
     def _unrecorded(self, paths: set[str]) -> set[str]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.config.privacy.decision import Recipient
 from p2pmods.go.sumdb.tile_bundle import tiles_for_head, tiles_for_record
 from p2pmods.go.sumdb.tiles import width_in
 from p2pmods.protocol.wire.codec import MAX_MESSAGE
@@ -60,7 +59,7 @@ class PeerReplies:
         return self._head(request, head)
 
     def _record(self, module: ModuleVersion, head: TreeHead, peer_tree_size: int, levels: int) -> SumdbReply:
-        is_shareable = self._privacy is not None and self._privacy.may_send(module.path, Recipient.TEAM)
+        is_shareable = self._privacy is not None and self._privacy.may_tell_peers(module.path)
         proven = self._records.cached(module) if is_shareable else None
         if proven is None or len(proven.record.text) > MAX_TEXT:
             return NotHeld()

@@ -27,7 +27,6 @@ from p2pmods.base.errors import (
     Unavailable,
     problem_of,
 )
-from p2pmods.config.privacy.decision import Recipient
 from p2pmods.sources.sumdb_client.peer_source import PeerLog
 from p2pmods.sources.upstream.errors import Abandoned, Postponed, Unresponsive, Withheld
 
@@ -201,4 +200,4 @@ class LogSources:
             raise invalid from error
 
     def _may_share(self, module: ModuleVersion | None) -> bool:
-        return module is None or (self._privacy is not None and self._privacy.may_send(module.path, Recipient.TEAM))
+        return module is None or (self._privacy is not None and self._privacy.may_tell_peers(module.path))

@@ -10,7 +10,6 @@ import re
 from typing import TYPE_CHECKING, Final, Protocol
 
 from p2pmods.base.errors import InvalidPath
-from p2pmods.config.privacy.decision import Recipient
 from p2pmods.go.gomod.module import unescape_path
 
 if TYPE_CHECKING:
@@ -49,10 +48,10 @@ def may_request(privacy: Privacy, base: str, path: str, /, *, is_for_others: boo
         return False
     if module is None:
         return True
-    if is_for_others and not privacy.may_send(module, Recipient.TEAM):
+    if is_for_others and not privacy.may_tell_peers(module):
         return False
     if path.startswith("lookup/"):
-        return privacy.may_send(module, Recipient.CHECKSUM_DATABASE)
-    if path.startswith("sumdb/") and not privacy.may_send(module, Recipient.CHECKSUM_DATABASE):
+        return privacy.may_send_lookup(module)
+    if path.startswith("sumdb/") and not privacy.may_send_lookup(module):
         return False
-    return privacy.may_send(module, Recipient.PROXY, url=base)
+    return privacy.may_send_to_proxy(module, base)

@@ -261,7 +261,7 @@ class Upstream:
             return Availability.UNKNOWN
         if not route.uses_proxies:
             return Availability.ABSENT
-        if route.own and (self._privacy.is_possibly_private(path) or not route.reaches_upstream):
+        if route.own and (self._privacy.is_unchecked(path) or not route.reaches_upstream):
             return Availability.UNKNOWN
         policy = self._clients_for(route.upstream).policy
         return await policy.probe(

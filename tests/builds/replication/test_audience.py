@@ -88,7 +88,7 @@ class Laptop:
 
     def announced(self):
         privacy = SimpleNamespace(
-            shared=SharedPaths(swarms=self.teams), may_send=lambda *_: True, for_project=lambda *_: PrivacyDecision()
+            shared=SharedPaths(swarms=self.teams), may_tell_peers=bool, for_project=lambda *_: PrivacyDecision()
         )
         inventory = SimpleNamespace(trim=bool, find=lambda needs: dict.fromkeys(needs, KeptFile(1, True)))
         store = SimpleNamespace(vanished=SimpleNamespace(names=frozenset, reported=frozenset))

@@ -11,7 +11,6 @@ import pytest
 import trio
 
 from p2pmods.base.errors import PeerError, PeerRefused
-from p2pmods.config.privacy.decision import Recipient
 from p2pmods.config.state.joined_swarms import new_secret, parse_invite
 from p2pmods.config.state.team_document import SavedDocument, document_path
 from p2pmods.go.gomod.module import ModuleVersion
@@ -231,8 +230,8 @@ async def test_new_private_path_is_only_hidden_and_a_removed_one_stays_private(c
     assert (await membership(bob))["unaccepted"] == "git.corp.example/b"
     for path, is_public in (("git.corp.example/a/lib", False), ("git.corp.example/b/lib", True)):
         assert not policy.is_team_module(path)
-        assert not privacy.may_send(path, Recipient.TEAM)
-        assert privacy.may_send(path, Recipient.CHECKSUM_DATABASE) == privacy.counts_as_public(path) == is_public
+        assert not privacy.may_tell_peers(path)
+        assert privacy.may_ask_sumdb(path) == privacy.counts_as_public(path) == is_public
 
 
 async def test_policy_from_a_newer_release_leaves_the_previous_one_in_effect(cluster):

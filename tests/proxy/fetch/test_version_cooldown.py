@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from p2pmods.base.errors import FailureVerdict, NotFound
-from p2pmods.config.privacy.observations import Observations
+from p2pmods.config.privacy.unchecked_paths import UncheckedPaths
 from p2pmods.go.gomod.info import Info, format_info
 from p2pmods.go.gomod.module import FileKind, ModuleVersion
 from p2pmods.proxy.fetch.limits import SearchLimits
@@ -409,7 +409,7 @@ async def test_go_chooses_only_versions_that_are_old_enough(world: World) -> Non
 async def test_a_module_that_was_used_with_gosumdb_off_is_dated_without_a_lookup(world: World) -> None:
     publish(world, "v1.0.0")
     backdate_log(world, days=8)
-    Observations(world.directory / "node", lambda _path: False).record_without_sumdb([WIDGET.path])
+    UncheckedPaths(world.directory / "node").add([WIDGET.path])
     async with world.node(cooldown="7d") as node:
         assert await listed(node) == "v1.0.0"
     assert world.request_count("lookup/") == 0

@@ -10,12 +10,9 @@ from typing import TYPE_CHECKING
 from p2pmods.builds.projects.known.known_project import UNREAD
 from p2pmods.builds.projects.known.privacy_hints import Search
 from p2pmods.builds.projects.mentions.owners import owner_of, owner_pattern
-from p2pmods.config.privacy.observations import Evidence
-from p2pmods.config.privacy.path_review import PathFacts
+from p2pmods.builds.projects.review.path_review import PathFacts
 from p2pmods.config.values.private_lists import has_sumdb_mark, narrow
-from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
-from p2pmods.store.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -118,13 +115,6 @@ def _confirmed_projects(repository: Sequence[KnownProject], private: Sequence[Pr
     return [item for item in confirmed if has_sumdb_mark(private) or not has_sumdb_mark(item.confirmed_private)]
 
 
-def zip_sources(store: Store, path: str) -> set[SourceKind]:
-    """Return where the store's zips of `path` came from."""
-    modules = (ModuleVersion(path, item.version) for item in store.versions(path) if item.zip)
-    rows = (store.file_rows.get(FileKey(module, FileKind.ZIP), is_scan=True) for module in modules)
-    return {row.source.kind for row in rows if row is not None}
-
-
 class FactFinder:
     """Finds the facts for one review. Raises StoreError."""
 
@@ -154,10 +144,7 @@ class FactFinder:
         cloned = set(filter(self._is_cloned, unknown))
         cloned_owners = self._copies.cloned_owners | set(map(owner_of, cloned)) if unknown else set()
         facts = {path: self._facts_of(path, path in cloned, cloned_owners) for path in unknown}
-        unsettled = (path for path in unknown if facts[path].owner_is_related or facts[path].is_search_incomplete)
-        owners = set(map(owner_of, unsettled))  # For other owners, the costly fact below decides nothing.
-        others = (path for path in unknown - accounted_for if not facts[path].is_from_public_proxy)
-        suspects = (path for path in others if owner_of(path) in owners)
+        suspects = (path for path in unknown - accounted_for if not facts[path].is_from_public_proxy)
         bypassing_owners = {owner_of(path) for path in suspects if self.has_bypassed_node(path)}
         for path in unknown:
             facts[path] = replace(facts[path], owner_bypassed_node=owner_of(path) in bypassing_owners)
@@ -165,14 +152,8 @@ class FactFinder:
 
     def has_bypassed_node(self, path: str) -> bool:
         """Return whether a path has come to this machine without the node."""
-        observations = self._privacy.observations
-        sources = zip_sources(self._store, path)
-        if sources and observations.is_cloned_or_listed(path):
-            return True
-        if observations.has(Evidence.CONFIRMED, path) or sources - {SourceKind.MODULE_CACHE}:
-            return False
-        if sources:  # The node has only linked it.
-            return True
+        if any(version.zip for version in self._store.versions(path)):
+            return not self._privacy.may_prefetch(path)  # Otherwise it has passed an earlier review.
         return self._copies.has(path) or any(usage.is_vendored for usage in self._usages[path])
 
     def _facts_of(self, path: str, is_cloned: bool, cloned_owners: set[str]) -> PathFacts:
@@ -193,7 +174,6 @@ class FactFinder:
             owner_is_related=is_related or any(owner in usage.owners for usage in usages),
             is_vendored=best.is_vendored,
             user_ran_add=any(usage.user_ran_add for usage in searched),
-            was_confirmed=self._privacy.observations.has(Evidence.CONFIRMED, path),
             user_ran_get=any(usage.user_ran_get for usage in searched),
             was_listed_during_download=any(path in usage.listed_during_download for usage in searched),
         )
@@ -202,8 +182,8 @@ class FactFinder:
         return any(usage.mentions_owner_of(path) for usage in self._usages[path])
 
     def _is_cloned(self, path: str) -> bool:
-        """`Observations` remembers the paths that were cloned, in one set with those whose owner was mentioned."""
-        was_cloned = self._privacy.observations.is_cloned_or_listed(path) and not self._is_mentioned(path)
+        """`Privacy` remembers the paths that were cloned, in one set with those whose owner was mentioned."""
+        was_cloned = self._privacy.is_firmly_withheld(path) and not self._is_mentioned(path)
         return was_cloned or self._copies.is_cloned(path)
 
     def _owners_of_private_clones(self, usage: Usage) -> set[str]:
@@ -214,7 +194,7 @@ class FactFinder:
 
     def _is_cached_from_default_proxy(self, path: str) -> bool:
         privacy = self._privacy
-        if not privacy.has_default_upstream() or privacy.observations.is_cloned_or_listed(path):
+        if not privacy.has_default_upstream() or privacy.is_firmly_withheld(path):
             return False
         has_other_proxy = any(privacy.has_earlier_proxy(usage.private) for usage in self._usages[path])
         return not has_other_proxy and self._copies.has_mod(path)

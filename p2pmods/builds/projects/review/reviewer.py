@@ -1,4 +1,4 @@
-"""Reviews the paths of projects and commands, and records which of them `path_review.py` withholds."""
+"""Reviews the paths of projects and commands, and tells `Privacy` which of them `path_review.py` withholds."""
 
 from __future__ import annotations
 
@@ -17,13 +17,12 @@ from p2pmods.builds.projects.known.registry import has_proxy
 from p2pmods.builds.projects.mentions.owners import owner_of
 from p2pmods.builds.projects.mentions.tree_search import FOR_COMMAND, FOR_POLL, FULL, search_trees, tops_of
 from p2pmods.builds.projects.review.cached_copies import CachedCopies
-from p2pmods.builds.projects.review.path_facts import FactFinder, Usage, paths_of, usages_of, zip_sources
-from p2pmods.config.privacy.decision import Recipient
-from p2pmods.config.privacy.observations import Evidence
-from p2pmods.config.privacy.path_review import Reason, decide
+from p2pmods.builds.projects.review.path_facts import FactFinder, Usage, paths_of, usages_of
+from p2pmods.builds.projects.review.path_review import Reason, decide
 from p2pmods.config.values.private_lists import PrivateLists, orders_of
 from p2pmods.config.values.proxy_order import UPSTREAM, ProxyOrder
-from p2pmods.config.values.team_patterns import is_on_public_host, split_patterns, subtract_patterns
+from p2pmods.config.values.team_patterns import split_patterns, subtract_patterns
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.store.trust.evidence import SourceKind
 
@@ -32,7 +31,7 @@ if TYPE_CHECKING:
 
     from p2pmods.builds.projects.known.registry import KnownProject, Projects
     from p2pmods.builds.projects.mentions.owners import Mentions
-    from p2pmods.config.privacy.path_review import PathFacts, Verdict
+    from p2pmods.builds.projects.review.path_review import PathFacts, Verdict
     from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.go.gocmd.intent import Intent
     from p2pmods.go.gocmd.project import GoFiles, Project
@@ -41,17 +40,16 @@ if TYPE_CHECKING:
 
 
 class PathReviewer:
-    """Records which paths of the projects are withheld. The methods block, and raise StoreError."""
+    """Tells `Privacy` which paths of the projects are withheld. The methods block, and raise StoreError."""
 
     def __init__(
         self, projects: Projects, privacy: Privacy, public: PublicPaths, store: Store, default_cache: Path | None
     ) -> None:
-        self._verdicts: Mapping[str, Verdict] = {}  # as of the last review
+        self._reasons: Mapping[str, Reason] = {}  # of the withheld paths, as of the last review
         self._usages: Sequence[Usage] = ()  # likewise
         self._without_proxy: frozenset[str] = frozenset()
         self._projects = projects
         self._privacy = privacy
-        self._observations = privacy.observations
         self._public = public
         self._store = store
         self._default_cache = default_cache
@@ -67,15 +65,13 @@ class PathReviewer:
             if state != self._reviewed:
                 self._review_projects()
                 self._reviewed = state
-            unreviewed = set(others).difference(self._verdicts)
-            unconfirmed = {path for path in unreviewed if not self._observations.has(Evidence.CONFIRMED, path)}
-            self._observations.save_review(dict.fromkeys(self._unknown(unconfirmed), Reason.UNREAD))
+            self._privacy.withhold(self._unknown(set(others)))
 
     def _review_projects(self) -> None:
         active = self._projects.all()
         paths = paths_of(active)
         unknown = self._unknown(paths)
-        self._keep_direct_from_sumdb(paths - unknown)
+        self._keep_direct_unchecked(paths - unknown)
         repositories: dict[str, list[KnownProject]] = defaultdict(list)
         for project in self._projects.known() if unknown else ():  # A resting project's doubts still hold.
             repositories[project.repository].append(project)
@@ -83,13 +79,12 @@ class PathReviewer:
         for projects in repositories.values():
             usages += usages_of(projects, unknown, self._privacy.is_named, is_followed=self._projects.is_followed)
         finder = FactFinder(usages, self._copies(active), self._privacy, self._store)
-        facts = finder.facts(finder.paths)
-        verdicts = _decide_all(facts)
-        self._usages, self._verdicts = usages, verdicts
-        self._observations.record_suspected(_suspected(facts))
-        self._observations.record_cloned_or_listed(_with_reason(Reason.CLONED, verdicts))
-        cleared = (verdicts.keys() - _withheld(verdicts)).union(filter(is_on_public_host, paths))
-        self._observations.save_review(_doubts(verdicts), cleared)
+        verdicts = _decide_all(finder.facts(finder.paths))
+        self._usages = usages
+        self._reasons = {path: verdicts[path].reason for path in _withheld(verdicts)}
+        self._privacy.withhold_firmly(_with_reason(Reason.CLONED, verdicts))
+        self._privacy.assume_public(verdicts.keys() - self._reasons.keys())
+        self._privacy.withhold(self._reasons)
 
     def review_routes(self, missing: Iterable[str]) -> None:
         """Withhold those `missing` paths that are private, and that would go to a proxy on a guess.
@@ -97,8 +92,8 @@ class PathReviewer:
         GONOSUMDB alone leaves a path to GOPROXY, whose real value may be in a Makefile that the node has not seen.
         """
         privacy = self._privacy
-        private = (path for path in set(missing) if not privacy.counts_as_public(path))
-        paths = self._public.without_evidence({path for path in private if privacy.route(path).uses_proxies})
+        paths = {path for path in set(missing) if not privacy.counts_as_public(path) and privacy.may_ask_proxy(path)}
+        paths = self._public.without_evidence(paths)
         repositories: dict[str, list[KnownProject]] = defaultdict(list)
         for project in self._projects.all() if paths else ():
             repositories[project.repository].append(project)
@@ -116,7 +111,9 @@ class PathReviewer:
         if any(self._privacy.has_earlier_proxy(item.settings.private) for item in projects):
             return True
         private = (path for path in paths if not self._privacy.counts_as_public(path))
-        return any(SourceKind.UPSTREAM in zip_sources(self._store, path) for path in private)
+        modules = (ModuleVersion(path, item.version) for path in private for item in self._store.versions(path))
+        rows = (self._store.file_rows.get(FileKey(module, FileKind.ZIP), is_scan=True) for module in modules)
+        return any(row is not None and row.source.kind is SourceKind.UPSTREAM for row in rows)
 
     def is_verified(self, path: str) -> bool:
         return self._store.file_rows.has_proven_mod(path)
@@ -131,10 +128,7 @@ class PathReviewer:
 
     def reason(self, path: str) -> Reason:
         """Return why a withheld path is withheld. Never blocks."""
-        if path in self._without_proxy:
-            return Reason.NO_PROXY_KNOWN
-        verdict = self._verdicts.get(path)
-        return Reason.UNREAD if verdict is None or verdict.may_send else verdict.reason
+        return Reason.NO_PROXY_KNOWN if path in self._without_proxy else self._reasons.get(path, Reason.UNREAD)
 
     def keep_private(
         self, directory: str, paths: Iterable[str], private: Sequence[PrivateLists], *, may_wait: bool = False
@@ -148,33 +142,16 @@ class PathReviewer:
         named, others = self._split(paths, private)
         patterns = [lists.narrowed().no_sumdb for lists in known.settings.private] if known else []
         hidden = {path for path in others if any(item.matches(path) for item in patterns)}
-        usage = Usage(paths=self._not_obvious(others - hidden), private=private, named=named)
+        usage = Usage(paths=others - hidden, private=private, named=named)
         hidden |= self._mentioned(Path(directory), known, usage, may_wait=may_wait)
         if hidden:
-            self._observations.record_cloned_or_listed(hidden)
-        self.suspect_related(directory, usage.paths)
-
-    def suspect_related(self, directory: str, paths: Iterable[str]) -> None:
-        """Keep from the public swarm those `paths` of a command that have the owner of its project or of a clone.
-
-        This is quick, and needs no known project, so it can come before the command's first request.
-        """
-        new = {path for path in paths if not self._observations.is_suspected(path)}
-        if not new:
-            return
-        known = self._projects.find(directory)
-        owners = read_hints(Path(directory), locate(directory)).owners.union(known.hints.owners if known else ())
-        owners |= self._copies([known] if known else []).cloned_owners
-        self._observations.record_suspected(self._not_obvious({path for path in new if owner_of(path) in owners}))
-
-    def _not_obvious(self, paths: set[str]) -> set[str]:
-        with suppress(StoreError):  # Without the store, no path is known to be public.
-            return {path for path in paths if not self._public.is_obvious(path)}
-        return paths
+            self._privacy.withhold_firmly(hidden)
 
     def _mentioned(self, directory: Path, known: KnownProject | None, usage: Usage, *, may_wait: bool) -> set[str]:
         """Return those paths of a command that are withheld because its project mentions their owner."""
         paths = set(usage.paths)
+        with suppress(StoreError):  # Without the store, no path is known to be public.
+            paths = {path for path in paths if not self._public.is_obvious(path)}
         if not paths:
             return paths
         tops = tops_of([directory])
@@ -198,20 +175,16 @@ class PathReviewer:
         named, others = self._split((module.path for module, _ in project.sums.modules), private)
         paths = {path for path in others if not self._public.is_obvious(path)}
         verdicts: Mapping[str, Verdict] = {}
-        requested = set[str]()
         lacks_pattern = False
         if paths:
             usage = self._usage_of(project.files, known, Usage(paths=paths, private=private, named=named))
             copies = self._copies([known] if known else [])
-            if usage.is_vendored and intent.reads_all:
-                requested = _uncached_requirements(project, copies)
+            requested = _uncached_requirements(project, copies) if usage.is_vendored and intent.reads_all else set()
             verdicts, lacks_pattern = self._review_command(usage, requested, copies, has_downloaded=has_downloaded)
-        doubts = {path: verdicts[path].reason for path in self._unknown(_withheld(verdicts))}
-        cleared = verdicts.keys() - _withheld(verdicts) if has_downloaded else set()
-        self._observations.save_review(doubts, cleared)
+        self._privacy.withhold(self._unknown(_withheld(verdicts)))
         if not has_downloaded:
             return
-        self._observations.record_confirmed(_with_reason(Reason.CONFIRMED, verdicts) | (cleared & requested))
+        self._privacy.assume_public(verdicts.keys() - _withheld(verdicts))
         if known is not None and not lacks_pattern:
             self._confirm(known, private, private, paths=_with_reason(Reason.CONFIRMED, verdicts))
 
@@ -255,9 +228,7 @@ class PathReviewer:
         paths = set(usage.paths)
         without_vendor = replace(usage, paths=paths & requested, is_vendored=False)
         finder = FactFinder([*self._usages, usage, without_vendor], copies, self._privacy, self._store)
-        facts = finder.facts(paths)
-        self._observations.record_suspected(_suspected(facts))
-        verdicts = _decide_all(facts)
+        verdicts = _decide_all(finder.facts(paths))
         doubtful = _withheld(verdicts)
         public = doubtful - self._public.without_evidence(doubtful)  # This is too slow for all paths.
         bypassing = set(filter(finder.has_bypassed_node, doubtful - public))
@@ -271,7 +242,7 @@ class PathReviewer:
             facts = {path: replace(facts[path], was_listed_during_download=True) for path in facts}
         verdicts |= _decide_all(facts)
         if has_downloaded and self._privacy.has_earlier_proxy(usage.private):  # That proxy may have served them.
-            self._observations.record_without_sumdb(bypassing - _withheld(verdicts))
+            self._privacy.remember_unchecked(bypassing - _withheld(verdicts))
         return verdicts, lacks_pattern
 
     def _accounted_for(self, paths: set[str], private: Sequence[PrivateLists], copies: CachedCopies) -> set[str]:
@@ -314,9 +285,8 @@ class PathReviewer:
             self.keep_private(directory, paths | in_commits, private, may_wait=True)
             copies = self._copies([known])
             unknown = self._unknown({path for path in paths if not any(lists.hides(path) for lists in private)})
-            self._observations.record_cloned_or_listed(set(filter(copies.is_cloned, unknown)))
-            confirmed = {path for path in unknown if not self._observations.is_cloned_or_listed(path)}
-            self._observations.record_confirmed(confirmed)
+            self._privacy.withhold_firmly(set(filter(copies.is_cloned, unknown)))
+            self._privacy.assume_public({path for path in unknown if not self._privacy.is_firmly_withheld(path)})
             extends_upstream = UPSTREAM in self._privacy.project_proxies(known.settings.private)
             if self._privacy.is_exported(goproxy) and not extends_upstream:  # It replaces its earlier value.
                 private = self._privacy.with_lasting_order(private)
@@ -341,13 +311,12 @@ class PathReviewer:
         private = [*(lists for lists in patterns if not lists.order), *marks]
         self._projects.confirm(known.directory, self._privacy.with_lasting_order(private), paths, is_get=is_get)
 
-    def _keep_direct_from_sumdb(self, paths: set[str]) -> None:
+    def _keep_direct_unchecked(self, paths: set[str]) -> None:
         """Require evidence for the lookup of a path that only GONOPROXY matches. A Makefile may add GONOSUMDB."""
         privacy = self._privacy
-        named = (path for path in paths if not self._observations.has(Evidence.PUBLIC, path))
-        direct = (path for path in named if not privacy.route(path).uses_proxies)
-        looked_up = {path for path in direct if privacy.may_send(path, Recipient.CHECKSUM_DATABASE)}
-        self._observations.record_without_sumdb(self._public.without_evidence(looked_up))
+        named = (path for path in paths if not privacy.is_assumed_public(path))
+        direct = {path for path in named if privacy.may_ask_sumdb(path) and not privacy.may_ask_proxy(path)}
+        privacy.remember_unchecked(self._public.without_evidence(direct))
 
     def _unknown(self, paths: set[str]) -> set[str]:
         return self._public.without_evidence(paths, unless=self._privacy.is_named)
@@ -373,14 +342,6 @@ def _decide_all(facts: Mapping[str, PathFacts]) -> dict[str, Verdict]:
 
 def _withheld(verdicts: Mapping[str, Verdict]) -> set[str]:
     return {path for path in verdicts if not verdicts[path].may_send}
-
-
-def _doubts(verdicts: Mapping[str, Verdict]) -> dict[str, Reason]:
-    return {path: verdicts[path].reason for path in _withheld(verdicts)}
-
-
-def _suspected(facts: Mapping[str, PathFacts]) -> set[str]:
-    return {path for path in facts if facts[path].is_suspected}
 
 
 def _with_reason(reason: Reason, verdicts: Mapping[str, Verdict]) -> set[str]:

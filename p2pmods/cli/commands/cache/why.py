@@ -149,8 +149,6 @@ def format_why(report: WhyReport) -> list[str]:
     """Format each file with its source, hashes and evidence, then pinned and rejected files, blocks and alarms."""
     name = f"{printable(report['module'])}@{printable(report['version'])}"
     lines = [name]
-    if privacy := report.get("privacy"):
-        lines.append(f"The module path is {printable(privacy)}.")
     advice = []
     vanished = report.get("vanished")
     if vanished is not None:

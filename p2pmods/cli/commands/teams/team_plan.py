@@ -246,7 +246,7 @@ def cached_private_modules(config: Config, team: PrivateSwarm) -> list[str]:
     from p2pmods.store.datadir.inventory import cached_versions  # Imported late, because it is slow to load.
 
     paths = SharedPaths.from_config(config, [team])
-    found = cached_versions(config.data, config.module_cache, lambda path: paths.team_of(path) is not None)
+    found = cached_versions(config.data, config.module_cache, lambda path: paths.owner(path) is not None)
     return [f"{path} ({plural(count, 'version')})" for path, count in sorted(found.items())]
 
 

@@ -42,8 +42,6 @@ async def _check(node: NodeServices, request: ControlRequest) -> LocationsReport
     toolchain = request.body.optional("toolchain", str)
     await trio.to_thread.run_sync(_record_requests, node, keys)
     session = node.sessions.session(str(request.body.get("session")))
-    if session is not None and session.project:
-        await trio.to_thread.run_sync(node.path_review.suspect_related, session.project, _paths(keys))
     is_withheld = partial(node.privacy.may_be_on_earlier_proxy, session.private if session else ())
     return await node.file_commands.locate(
         keys, toolchain, session.listed_h1 if session else lambda _: None, is_withheld
@@ -63,10 +61,7 @@ async def _fetch(node: NodeServices, request: ControlRequest) -> Response:
     session, cached, remaining = await _count_cached(node, request.body)
     wanted = dict.fromkeys(key for _, key in remaining if key is not None)
     if not session.is_offline:
-        is_private = node.privacy.private_for_client(session.private).matches
-        node.privacy.observations.record_confirmed(
-            {key.module.path for key in cached if not is_private(key.module.path)}
-        )
+        node.privacy.assume_public(key.module.path for key in (*cached, *wanted))
     lines = node.bulk_fetch(Access(replace(session, prefetch_plan=None), strict=True), wanted, cached)
     return Response(200, [("Content-Type", "application/jsonl"), NO_STORE], lines)
 

@@ -63,9 +63,7 @@ async def _open(node: NodeServices, request: ControlRequest) -> OpenedSession:
         private = tuple(replace(lists, goproxy=client_env.environ.get("GOPROXY", "")) for lists in private)
     private = node.privacy.with_order(private, body.goproxy(), is_go=False)
     if pins is not None and has_sumdb_mark(private):
-        await trio.to_thread.run_sync(
-            node.privacy.observations.record_without_sumdb, (path for path, _ in pins.hashes)
-        )
+        await trio.to_thread.run_sync(node.privacy.remember_unchecked, (path for path, _ in pins.hashes))
     if pins is not None and isinstance(body.get("project"), str):
         settings = BuildSettings(private, body.toolchain())
         mode = body.build_mode()
@@ -172,8 +170,8 @@ def _describe_private_modules(node: NodeServices) -> PrivateModulesReport:
         paths = node.commands.store.file_rows.paths()
     projects = [(path, project.directory) for project in node.projects.known() for path in project.location.modules]
     return {
-        "patterns": [pattern for pattern in patterns if pattern and not privacy.route(pattern).uses_proxies],
-        "paths": [path for path in paths if not privacy.route(path).uses_proxies],
+        "patterns": [pattern for pattern in patterns if pattern and not privacy.may_ask_proxy(pattern)],
+        "paths": [path for path in paths if not privacy.may_ask_proxy(path)],
         "projects": [(path, directory) for path, directory in projects if not privacy.counts_as_public(path)],
     }
 

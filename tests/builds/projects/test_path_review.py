@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from p2pmods.config.privacy.path_review import PathFacts, decide
+from p2pmods.builds.projects.review.path_review import PathFacts, decide
 
 # For each row: the facts that make it match, the verdict and its reason.
 ROWS = {
@@ -45,8 +45,6 @@ def test_row_wins_over_each_later_one(row):
     [
         ("owner_is_mentioned owner_has_private_clone user_ran_get", 4),
         ("user_ran_add owner_is_related owner_bypassed_node is_vendored", 7),
-        ("was_confirmed owner_is_related owner_bypassed_node is_vendored", 7),
-        ("was_confirmed owner_is_mentioned", 4),
         ("is_vendored user_ran_get owner_bypassed_node", 9),
         ("owner_is_related user_ran_get", 10),
         ("is_search_incomplete was_listed_during_download", 10),

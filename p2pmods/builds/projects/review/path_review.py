@@ -6,7 +6,7 @@ project's real patterns. The node therefore *withholds* a doubtful path: it does
 is that a withheld public module may be missing in an outage. The user's own commands are never affected.
 
 The *owner* of a path is its account on a host such as github.com (`github.com/acme`), and otherwise its domain
-(`corp.example` for `git.corp.example/lib`). `builds/projects/review/` gathers the facts and saves the verdicts.
+(`corp.example` for `git.corp.example/lib`). `path_facts.py` gathers the facts, and `reviewer.py` acts on them.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from typing import NamedTuple
 class PathFacts:
     """What this machine shows about one module path, and about the projects that need it."""
 
-    # The checksum database has a record of it, or of a go.mod that requires it. Or Go's public proxy has served
-    # it, or its host has only public modules, as golang.org does. A line in go.sum is no evidence.
+    # The checksum database has a record of it, or of a go.mod that requires it. Or a command has downloaded it
+    # through the node, or its host has only public modules, as golang.org does. A line in go.sum is no evidence.
     is_known_public: bool = False
     # `go` has cloned it with Git on this machine, even if the clone is gone now.
     is_cloned: bool = False
@@ -49,20 +49,11 @@ class PathFacts:
 
     # The user has run `p2pmods projects add` in the project's repository, at any time.
     user_ran_add: bool = False
-    # A command without a pattern for this path has received it, or has confirmed it by row 10. Or it was in the
-    # go.sum when the user ran `p2pmods get .`. This is forgotten at a restart.
-    was_confirmed: bool = False
     # The user has run `p2pmods get .` there, at any time.
     user_ran_get: bool = False
     # A `go` command has downloaded some other module through the node, while the go.sum in its working tree listed
     # this path. That is false for a path that only another branch or a later commit has.
     was_listed_during_download: bool = False
-
-    @property
-    def is_suspected(self) -> bool:
-        """Whether something points to this path or its owner, whatever the user has confirmed."""
-        has_sign = self.owner_is_mentioned or self.owner_is_related
-        return self.is_cloned or (has_sign and not self.is_from_public_proxy)
 
 
 class Reason(StrEnum):
@@ -97,7 +88,7 @@ def decide(path: PathFacts) -> Verdict:  # It has one branch for each row.
     | 4   | Its owner is mentioned beside GOPRIVATE.                       | withhold | SCRIPT    |
     | 5   | The search for mentions is pending.                            | withhold | UNREAD    |
     | 6   | It came from the public proxy.                                 | send     | PUBLIC    |
-    | 7   | The user ran `projects add`, or the path was confirmed.        | send     | CONFIRMED |
+    | 7   | The user ran `projects add`.                                   | send     | CONFIRMED |
     | 8   | It is vendored, and the user has not run `get .`.              | withhold | VENDORED  |
     | 9   | Its owner is not related, and the search was complete.         | send     | NO_DOUBT  |
     | 10  | The user ran `get .`, or the path was listed during a          |          |           |
@@ -125,7 +116,7 @@ def decide(path: PathFacts) -> Verdict:  # It has one branch for each row.
         return _withhold(Reason.UNREAD)
     if path.is_from_public_proxy:
         return _send(Reason.PUBLIC)
-    if path.user_ran_add or path.was_confirmed:
+    if path.user_ran_add:
         return _send(Reason.CONFIRMED)
     if path.is_vendored and not path.user_ran_get:
         return _withhold(Reason.VENDORED)

@@ -1,4 +1,12 @@
-"""A set of module paths that is saved in one file of the data directory; see `observations.py`."""
+"""The module paths that have been used with GOSUMDB=off, which are saved in DATA/unchecked.json.
+
+With `go` alone the checksum database never learns of such a path, not even from later commands, because they find its
+hashes in go.sum. The setting names no pattern, so the node remembers the paths themselves. All other modules are
+verified and shared as before. The same goes for a path that `go` has cloned although no known pattern matches it.
+
+Two more sets, in DATA/doubtful.json and DATA/cloned.json, have the paths that background work must not send to a
+proxy either.
+"""
 
 from __future__ import annotations
 
@@ -7,36 +15,35 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import InvalidPath
 from p2pmods.base.system.state_files import Invalid
+from p2pmods.base.util.listeners import Listeners
+from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.state_file import StateFile
 from p2pmods.go.gomod.paths import check_path
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Iterable
     from pathlib import Path
 
-    from p2pmods.config.state.declared_files import DeclaredFile
-
-MAX_PATHS: Final = 100_000  # beyond this, the set has every path
+MAX_PATHS: Final = 100_000  # beyond this, every path counts as unchecked
 _ALL: Final = frozenset("*")
 
 
-class SavedPaths:
-    """A thread-safe set of paths. If its `file` is damaged, it is left alone and the set has every path.
+class UncheckedPaths:
+    """A thread-safe set of paths. If its `file` is damaged, it is left alone and every path counts as unchecked.
 
     The same goes while the file is held, but new paths are then recorded for the time after that.
 
-    Whenever the set changes, so does `version`, and `on_change` is called in the same thread.
+    Whenever the set changes, so does `version`, and `on_change` is notified in the same thread.
     """
 
-    def __init__(self, data: Path, declared: DeclaredFile, on_change: Callable[[], None]) -> None:
-        self.declared = declared
+    def __init__(self, data: Path, declared: DeclaredFile = DeclaredFile.UNCHECKED) -> None:
         self.file = StateFile(data, declared)
         saved = self.file.load(_parse) or frozenset()
         is_damaged = self.file.damage is not None and not self.file.is_held
         self._paths = _ALL if is_damaged or saved >= _ALL else saved
         self._released: set[str] = set()
         self.version = 0
-        self._on_change = on_change
+        self.on_change: Listeners[[]] = Listeners()
 
     def matches(self, path: str) -> bool:
         """Return whether `path` is in the set, or is below a path that is and so would reveal it."""
@@ -69,7 +76,7 @@ class SavedPaths:
             self._changed()
 
     def release(self, paths: Iterable[str]) -> None:
-        """Remove paths until the next restart. This writes nothing."""
+        """Remove paths that the database knows anyway. This writes nothing, because their records will last."""
         for path in paths if self._paths or self.file.is_held else ():
             if self.matches(path) and len(self._released) < MAX_PATHS:
                 self._released.add(path)
@@ -84,7 +91,7 @@ class SavedPaths:
 
     def _changed(self) -> None:
         self.version += 1
-        self._on_change()
+        self.on_change.notify()
 
 
 def read_saved_paths(data: Path, declared: DeclaredFile) -> frozenset[str]:
