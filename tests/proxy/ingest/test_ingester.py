@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import threading
 from unittest.mock import Mock
 
 import pytest
+import trio
+import trio.testing
 
 from p2pmods.base.errors import PeerError, Refused, SourceError, StoreError, Unavailable
 from p2pmods.go.gomod.h1 import hash_go_mod
@@ -85,3 +88,16 @@ async def test_only_an_invalid_zip_gets_its_sender_banned(node, content, error, 
         await ingest_peer_zip(ingester, bans, key("zip"), content, provider=PEER.id, culprit="culprit", at=1.0)
     assert [call.args[0] for call in bans.ban.call_args_list] == banned
     assert not node.store.has(key("zip"))
+
+
+async def test_two_zips_are_hashed_at_a_time(node, monkeypatch):
+    ingester, content, may_finish = node.fetcher._ingester, content_of(key("zip")), threading.Event()
+    monkeypatch.setattr("p2pmods.proxy.ingest.ingester._check_received", lambda *_: may_finish.wait())
+    async with trio.open_nursery() as nursery:
+        for _ in range(4):
+            nursery.start_soon(ingester.check_candidate, key("zip"), content)
+        try:
+            await trio.testing.wait_all_tasks_blocked()
+            assert ingester._hashing_limiter.statistics().tasks_waiting == 2
+        finally:
+            may_finish.set()

@@ -155,6 +155,39 @@ def test_only_another_users_file_may_stay_unread(tmp_path, monkeypatch, code, is
     assert in_tree(tmp_path) == ({CORP}, is_complete)
 
 
+@pytest.mark.parametrize("name", ["shop", "volume"])
+@pytest.mark.parametrize("code", [errno.EACCES, errno.ENOENT, errno.EIO])
+def test_only_an_unusable_subdirectory_may_stay_unlisted(tmp_path, monkeypatch, code, name):
+    def scandir_unless_named(path, scandir=os.scandir):  # Permissions would not stop root.
+        if path.endswith(name):
+            raise OSError(code, os.strerror(code))
+        return scandir(path)
+
+    shop = write_files(tmp_path / "shop", {"Makefile": SETTING, "volume/x": "x"})
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "scandir", scandir_unless_named)
+        result = in_tree(shop)
+    assert result == (({CORP}, code != errno.EIO) if name == "volume" else (set(), False))
+
+
+@pytest.mark.parametrize(("offset", "owners"), [(7999, set()), (8000, {CORP})])
+def test_null_byte_makes_a_file_binary_where_it_does_for_git(tmp_path, offset, owners):
+    write(tmp_path, {"x": SETTING.ljust(offset) + "\0"})
+    assert in_tree(tmp_path) == (owners, True)
+
+
+@pytest.mark.parametrize(("size", "result"), [(4 << 20, ({CORP}, True)), ((4 << 20) + 1, (set(), False))])
+def test_file_is_searched_up_to_four_mebibytes(tmp_path, size, result):
+    write(tmp_path, {"x": SETTING.ljust(size, "a")})
+    assert in_tree(tmp_path) == result
+
+
+@pytest.mark.parametrize(("name", "owners"), [("docs/CHANGELOG.md", set()), ("docs/guide.md", {TESTIFY})])
+def test_changelog_counts_only_near_the_variable(name, owners):
+    text = f"Set GOPRIVATE.\n\n\nSee https://{TESTIFY}/testify.\n"
+    assert mentions_in(name, text).patterns_for(PATHS) == owners
+
+
 def test_home_directory_is_not_searched(tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(write_files(tmp_path, {"go.mod": "", ".history": SETTING})))
     assert in_tree(tmp_path) == (set(), False)
