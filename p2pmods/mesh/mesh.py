@@ -44,6 +44,7 @@ from p2pmods.protocol.membership.table import MemberState
 from p2pmods.protocol.transfer.messages import GetUnsigned
 from p2pmods.protocol.transfer.survey_messages import Survey
 from p2pmods.protocol.transfer.witness_messages import GetWitnesses
+from p2pmods.protocol.wire.sumdb_messages import AskRecordByPrefix
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -252,7 +253,7 @@ class Mesh:
 
     def outdated(self) -> set[str]:
         """Return the linked peers that need an upgrade. A team works without the optional requests."""
-        optional = {Survey, GetUnsigned, GetWitnesses, GetRoute}
+        optional = {Survey, GetUnsigned, GetWitnesses, GetRoute, AskRecordByPrefix}
         return {node for node in self.links.linked() if self.links.outdated.get(node, set()) - optional}
 
     def suppliers(self) -> frozenset[str]:

@@ -17,6 +17,7 @@ from p2pmods.proxy.fetch.fetcher import Fetcher
 from p2pmods.proxy.fetch.in_memory import FilesInMemory
 from p2pmods.proxy.fetch.moved_tags import MovedTagCheck
 from p2pmods.proxy.fetch.peers.activity import PeerActivity
+from p2pmods.proxy.fetch.peers.blind_lookup import BlindLookups
 from p2pmods.proxy.fetch.peers.by_hash import LocalByHash
 from p2pmods.proxy.fetch.peers.client import PeerFetcher
 from p2pmods.proxy.fetch.peers.head_start import DelayAccount
@@ -193,7 +194,11 @@ def _build_peers(
     private_modules = PrivateModuleFetcher(ingest.ingester, ingest.manifests, unsigned, fetcher.meshes, limits=limits)
     delay_account = DelayAccount(context.background, context.limits.head_start)
     return Peers(
-        delay_account=delay_account, fetcher=fetcher, private_modules=private_modules, metadata_cache=metadata_cache
+        delay_account=delay_account,
+        fetcher=fetcher,
+        private_modules=private_modules,
+        metadata_cache=metadata_cache,
+        blind_lookups=BlindLookups(sumdb.client, sumdb.for_peers, context.background),
     )
 
 

@@ -12,6 +12,7 @@ from p2pmods.builds.replication.audience import Audience
 from p2pmods.node.mesh_parts import MeshParts
 from p2pmods.node.own_route import own_route
 from p2pmods.protocol.directory.bans import BadDataBans
+from p2pmods.proxy.fetch.peers.blind_lookup import BlindLookupServer
 from p2pmods.proxy.fetch.peers.client import RelayFetcher
 from p2pmods.proxy.sharing.manifest_signer import ManifestSigner
 from p2pmods.proxy.sharing.shared_files import SharedFiles
@@ -70,7 +71,8 @@ def build_sharing(
     fetch.withdrawals.on_withdrawn.append(reports.send)
     parts = None
     if peer_sumdb is not None and fetch.peers is not None:
-        services = (reports, replication.seed_queue, replication.exchange, replication.confirmations)
+        blind_lookups = BlindLookupServer(store, peer_sumdb)
+        services = (reports, blind_lookups, replication.seed_queue, replication.exchange, replication.confirmations)
         relay = RelayFetcher(
             store, peer_sumdb, core.alarms, ingest.disk_limiter, ingest.write_behind, background, limits.proofs
         )

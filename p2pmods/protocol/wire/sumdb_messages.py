@@ -1,4 +1,4 @@
-"""Messages 90 to 96, with which peers share checksum database records, tiles and tree heads.
+"""Messages 90 to 96 and 99, with which peers share checksum database records, tiles and tree heads.
 
 All of this data is untrusted until the receiver has verified it against a signed tree head.
 `docs/internals/protocol/proofs.md` is the specification.
@@ -6,6 +6,7 @@ All of this data is untrusted until the receiver has verified it against a signe
 
 from __future__ import annotations
 
+import hashlib
 from typing import Final
 
 from p2pmods.base.errors import P2pmodsError
@@ -24,6 +25,8 @@ MAX_NOTE: Final = 16 << 10  # bytes in a signed tree head: 200 with the database
 # `p2pmods/go/sumdb/tile_bundle.py`.
 MAX_TILES: Final = 3 * MAX_LEVELS
 MAX_TREE_SIZE: Final = (1 << 63) - 1  # records in a tree
+PREFIX_BITS: Final = 12  # of a path's hash; hundreds of public paths share each value
+MAX_PATHS_PER_PREFIX: Final = 16  # that one peer is asked for
 
 _number = between(0, MAX_TREE_SIZE)
 
@@ -125,6 +128,25 @@ class HeadBundle:
 @message(96)
 class NotHeld:
     """Response to any of these requests: the peer has nothing to send, though the database may have the data."""
+
+
+@message(99)
+class AskRecordByPrefix:
+    """Request for a RecordBundle that names no module. `size` and `levels` are as in AskRecord.
+
+    Among the responder's paths whose `path_prefix` is `prefix`, it asks for any version of the one at `position`.
+    """
+
+    database: str = checked(at_most(MAX_NAME))
+    prefix: int = checked(between(0, (1 << PREFIX_BITS) - 1))
+    position: int = checked(between(0, MAX_PATHS_PER_PREFIX - 1))
+    size: int = checked(_number)
+    levels: int = checked(between(0, MAX_LEVELS))
+
+
+def path_prefix(path: str) -> int:
+    """Return the first PREFIX_BITS bits of the SHA-256 of a module path."""
+    return int.from_bytes(hashlib.sha256(path.encode()).digest()[:2]) >> (16 - PREFIX_BITS)
 
 
 SumdbRequest = AskRecord | AskTile | AskHead

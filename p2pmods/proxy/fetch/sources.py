@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from p2pmods.proxy.fetch.in_memory import FilesInMemory
     from p2pmods.proxy.fetch.interfaces import Archive, OptionalSource
     from p2pmods.proxy.fetch.limits import SearchLimits
+    from p2pmods.proxy.fetch.peers.blind_lookup import BlindLookups
     from p2pmods.proxy.fetch.peers.by_hash import LocalByHash
     from p2pmods.proxy.fetch.peers.client import PeerFetcher
     from p2pmods.proxy.fetch.peers.head_start import DelayAccount
@@ -45,6 +46,7 @@ class Peers:
     private_modules: PrivateModuleFetcher
     metadata_cache: PeerMetadataCache
     delay_account: DelayAccount
+    blind_lookups: BlindLookups
 
 
 @dataclass(slots=True, kw_only=True)

@@ -401,6 +401,13 @@ class FileRows:
         with decoding():
             return [ModuleVersion(path, version) for path, version in rows]
 
+    def proven_mods_by_path(self) -> dict[str, list[str]]:
+        """Return the versions in `proven_mods` for each path, sorted by path. They are not validated."""
+        sql = (
+            "SELECT path, group_concat(version) FROM files WHERE proven AND kind = 'mod' GROUP BY path ORDER BY path"
+        )
+        return {path: versions.split(",") for path, versions in self._read_separately(sql)}
+
     def postpone(self, until: Mapping[ModuleVersion, float]) -> None:
         """Exclude each module from `unproven_due` until the given Unix time."""
         sql = "UPDATE files SET proof_next = ? WHERE path = ? AND version = ? AND proven = 0"

@@ -15,20 +15,24 @@ from p2pmods.protocol.wire.sumdb_messages import (
     MAX_TILES,
     AskHead,
     AskRecord,
+    AskRecordByPrefix,
     AskTile,
     HeadBundle,
     NotHeld,
     RecordBundle,
     TileBytes,
     TileHashes,
+    path_prefix,
 )
 
 RECORD = AskRecord("sum.example.org", "github.com/BurntSushi/toml", "v1.2.0", 601, 8)
+BY_PREFIX = AskRecordByPrefix("sum.example.org", 4095, 15, 601, 8)
 TILE = AskTile("sum.example.org", 1, 2, 256)
 HEAD = AskHead("sum.example.org", 601)
 BUNDLE = RecordBundle(300, b"text\n", b"note\n", (TileHashes(0, 1, b"\1" * 8192),))
 MESSAGES = [
     RECORD,
+    BY_PREFIX,
     BUNDLE,
     TILE,
     TileBytes(b"\2" * 64),
@@ -42,6 +46,10 @@ MESSAGES = [
 @pytest.mark.parametrize("sent", MESSAGES)
 def test_a_message_survives_encoding(sent: object) -> None:
     assert decode(encode(sent)) == sent
+
+
+def test_a_prefix_is_the_first_three_hex_digits_of_the_hash() -> None:
+    assert path_prefix("example.com/a") == 0x036
 
 
 def test_a_message_names_its_tile_and_module() -> None:
@@ -63,6 +71,9 @@ def test_a_message_names_its_tile_and_module() -> None:
         (RECORD, "size", 1 << 63),
         (RECORD, "levels", 9),
         (RECORD, "levels", -1),
+        (BY_PREFIX, "prefix", 4096),
+        (BY_PREFIX, "position", 16),
+        (BY_PREFIX, "position", -1),
         (TILE, "database", "x" * 257),
         (TILE, "level", 8),
         (TILE, "level", -1),
