@@ -199,11 +199,11 @@ class LeakWatch:
             if secrets := _sender.get():
                 secrets.commands = secrets.commands.union(map(Lists.of_command, client_lists))
 
-        def record_request(privacy, path, client_lists, launcher_lists=()):
+        def record_request(privacy, path, client_lists, *arguments, **options):
             is_private = any(Lists.of_command(lists).is_private(path) for lists in client_lists or ())
             if (secrets := _sender.get()) and not is_private:
                 secrets.released.add(path)
-            return serving(privacy, path, client_lists, launcher_lists)
+            return serving(privacy, path, client_lists, *arguments, **options)
 
         monkeypatch.setattr(Privacy, "remember", record_command)
         monkeypatch.setattr(Privacy, "serving", record_request)

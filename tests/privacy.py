@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 from p2pmods.base.util.listeners import Listeners
-from p2pmods.config.privacy.privacy import Route
+from p2pmods.config.privacy.route import Route
 from p2pmods.go.gomod.goproxy import parse_goproxy
 from p2pmods.go.gomod.patterns import Patterns
 
@@ -20,6 +20,7 @@ class FixedPrivacy:
 
     state = ()
     unchecked = withheld = SimpleNamespace(all=frozenset, release=lambda _paths: None, on_change=Listeners())
+    suspected = SimpleNamespace(saved=unchecked, record_public=lambda _paths: None)
 
     def __init__(self, patterns: str = "", goproxy: str = "off") -> None:
         self._steps = parse_goproxy(goproxy)
@@ -28,7 +29,7 @@ class FixedPrivacy:
     def may_tell_peers(self, path: str) -> bool:
         return not self.private.matches(path)
 
-    counts_as_public = may_ask_proxy = may_ask_sumdb = may_tell_peers
+    counts_as_public = may_ask_proxy = may_ask_sumdb = may_tell_public_swarm = may_tell_peers
 
     def is_unchecked(self, path: str) -> bool:
         return False
@@ -39,6 +40,9 @@ class FixedPrivacy:
         pass
 
     def assume_public(self, paths) -> None:
+        pass
+
+    def record_verified(self, path: str) -> None:
         pass
 
     def upstream(self):

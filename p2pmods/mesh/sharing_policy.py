@@ -109,7 +109,7 @@ class SharingPolicy:
         self.database = database
         self.is_team_module = is_team_module
         self._hides_projects = hides_projects
-        self._privacy = privacy
+        self._may_tell = privacy.may_tell_public_swarm if is_public else privacy.may_tell_peers
         self.access = access
         # this machine's VPN addresses, over which nothing is uploaded; always empty in a team
         self.vpn_addresses: frozenset[str] = frozenset()
@@ -153,14 +153,14 @@ class SharingPolicy:
 
     def may_ask(self, path: str) -> bool:
         """Return whether peers may see this module path."""
-        return self.is_team_module(path) or self._privacy.may_tell_peers(path)
+        return self.is_team_module(path) or self._may_tell(path)
 
     def may_look_up(self, path: str) -> bool:
         """Return whether this module path may be sent to the directory.
 
         A home requests missing files from its own upstream, and it may not know which paths are private.
         """
-        return self._privacy.may_tell_peers(path)
+        return self._may_tell(path)
 
     async def may_tell_seeds(self) -> bool:
         """Return whether the swarm's seeds may be asked to copy whatever this node downloads."""
@@ -177,10 +177,6 @@ class SharingPolicy:
 
         An `.info` file has no proof; it travels with a verified `.mod`.
         """
-        if (
-            not self.is_serving
-            or stored.key.kind is FileKind.INFO
-            or not self._privacy.may_tell_peers(stored.key.module.path)
-        ):
+        if not self.is_serving or stored.key.kind is FileKind.INFO or not self._may_tell(stored.key.module.path):
             return False
         return any(isinstance(item, SumdbProof) and item.database == self.database for item in stored.evidence)

@@ -42,6 +42,7 @@ HIDE = {
     DeclaredFile.PRIVATE: lambda privacy, path: privacy.remember([lists_from_go_env({"GOPRIVATE": path})]),
     DeclaredFile.UNCHECKED: lambda privacy, path: privacy.remember_unchecked([path]),
     DeclaredFile.WITHHELD: lambda privacy, path: privacy.withhold([path]),
+    DeclaredFile.SUSPECTED: lambda privacy, path: privacy.suspected.add([path]),
     DeclaredFile.FIRMLY_WITHHELD: lambda privacy, path: privacy.withhold_firmly({path}),
 }
 SECRET, OTHER_SECRET = "git.corp.example/secret", "git.lab.example/secret"
@@ -116,6 +117,8 @@ def disk(tmp_path, monkeypatch):
 
 
 def is_hidden(privacy, declared, path=SECRET):
+    if declared is DeclaredFile.SUSPECTED:
+        return not privacy.may_tell_public_swarm(path)
     may_prefetch = declared is not DeclaredFile.UNCHECKED and privacy.may_prefetch(path)
     return not (may_prefetch or privacy.may_ask_sumdb(path) or privacy.may_tell_peers(path))
 
@@ -125,7 +128,7 @@ def named(names):
 
 
 # The files of one case are lost together. A guarded file is lost alone, because another's loss might cover for it.
-GUARDED = named("PRIVATE UNCHECKED WITHHELD FIRMLY_WITHHELD PROJECTS LAST_NEEDS")
+GUARDED = named("PRIVATE UNCHECKED WITHHELD FIRMLY_WITHHELD SUSPECTED PROJECTS LAST_NEEDS")
 RETRIED = named("CATALOGS CACHE_HISTORY ROSTER USED VANISHED NAMES LOGINS")
 ESSENTIAL = named("CONFIG IDENTITY SETUP TOKENS")  # No node starts while one of these is damaged.
 CONTENT = named("MODULES PINNED")  # These are the protected files themselves.

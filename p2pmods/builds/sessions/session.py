@@ -25,6 +25,7 @@ from p2pmods.base.errors import HashMismatch
 from p2pmods.base.util.listeners import Listeners
 from p2pmods.builds.projects.git.location import UNKNOWN, Location
 from p2pmods.builds.sessions.session_stats import SessionStats
+from p2pmods.config.privacy.suspected_paths import GoSumState
 from p2pmods.config.state.tokens import API_TOKEN_NAME
 from p2pmods.go.gocmd.upgrades import NO_UPGRADES, Upgrades
 from p2pmods.go.gomod.module import FileKind
@@ -142,6 +143,14 @@ class Access:
         """The client's private patterns, or None if the node does not know them."""
         session = self.session
         return session.private if session is not None and (session.has_environment or session.is_in_advance) else None
+
+    def go_sum_state(self, key: FileKey | None) -> GoSumState:
+        """Return what the client's go.sum shows about a request. `key` is its file, if it has one."""
+        if key is not None and self.lacks_hash(key):
+            return GoSumState.LACKS_HASH
+        session = self.session
+        is_unread = session is not None and session.has_environment and not session.has_all_pins
+        return GoSumState.UNREAD if is_unread else GoSumState.UNREMARKABLE
 
     def lacks_hash(self, key: FileKey) -> bool:
         """Return whether the file has a hash, and the client's go.sum is known not to list it."""

@@ -48,6 +48,8 @@ import structlog
 
 from p2pmods.base.concurrency.request_context import current_context, using_context
 from p2pmods.base.errors import StoreError
+from p2pmods.config.privacy.route import Route
+from p2pmods.config.privacy.suspected_paths import GoSumState, SuspectedPaths
 from p2pmods.config.privacy.team_paths import SharedPaths
 from p2pmods.config.privacy.unchecked_paths import UncheckedPaths, read_saved_paths
 from p2pmods.config.settings.go_upstream import UpstreamChooser
@@ -74,7 +76,6 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
     from pathlib import Path
 
-    from p2pmods.base.problems import Problem
     from p2pmods.base.reports.status import PrivacyReport
     from p2pmods.config.settings.go_upstream import UpstreamChoice
     from p2pmods.config.settings.settings import Config
@@ -89,28 +90,6 @@ MAX_PUBLIC_PATHS: Final = 100_000  # paths known to be public; beyond this, no m
 _LOSS_MARK: Final = PrivateLists(no_sumdb=Patterns("patterns=lost"))
 
 log = structlog.get_logger()
-
-
-class Route(NamedTuple):
-    """Where one module path is requested, as decided from one reading of the settings.
-
-    `upstream` is the GOPROXY list. The path is sent there only if it `uses_proxies`. Otherwise it goes to version
-    control, unless there is a `problem`: `go` would send it to proxies, but not to these. If the command or project
-    has its `own` list, that takes the place of `upstream`.
-    """
-
-    upstream: Steps
-    uses_proxies: bool
-    problem: Problem | None = None
-    own: Steps = ()
-
-    @property
-    def steps(self) -> Steps:
-        return self.own or self.upstream
-
-    @property
-    def reaches_upstream(self) -> bool:
-        return before_upstream(self.steps, self.upstream) != self.steps
 
 
 class PrivacyDecision(NamedTuple):
@@ -129,6 +108,7 @@ class PrivacyDecision(NamedTuple):
     lookup_rule: Callable[[str], bool] | None = None  # see `Privacy.forwarding_lookup`
     proxies: Steps = ()  # the GOPROXY entries to follow, unless they are just the upstream
     order: ProxyOrder | None = None  # the command's, for the prefetches that its request starts
+    go_sum: GoSumState = GoSumState.UNREMARKABLE
 
     @property
     def sharing_key(self) -> object:
@@ -193,12 +173,14 @@ class Privacy:
         self.unchecked = UncheckedPaths(config.data)
         self.withheld = UncheckedPaths(config.data, DeclaredFile.WITHHELD)
         self._firmly_withheld = UncheckedPaths(config.data, DeclaredFile.FIRMLY_WITHHELD)
+        self.suspected = SuspectedPaths(config.data, self._is_known_to_sumdb, self.has_default_upstream)
         self._assumed_public: set[str] = set()
         self._file = StateFile(config.data, DeclaredFile.PRIVATE)
         self._remembered = self._file.load(_parse_lists) or ()  # the lists of all commands seen so far
         if self._file.damage is not None:
             self._remembered += (EVERYTHING,) if self._file.is_held else (EVERYTHING, _LOSS_MARK)
-        self.files = self._file, self.unchecked.file, self.withheld.file, self._firmly_withheld.file
+        path_sets = self.unchecked, self.withheld, self._firmly_withheld, self.suspected.saved
+        self.files = self._file, *(paths.file for paths in path_sets)
         for file in self.files if self._is_running else ():
             file.log_damage()
         readings = go.current()
@@ -263,7 +245,11 @@ class Privacy:
         return bool(before_upstream(self.project_proxies(project_lists), self.upstream()))
 
     def serving(
-        self, path: str, client_lists: Sequence[PrivateLists] | None, launcher_lists: Sequence[PrivateLists] = ()
+        self,
+        path: str,
+        client_lists: Sequence[PrivateLists] | None,
+        launcher_lists: Sequence[PrivateLists] = (),
+        go_sum: GoSumState = GoSumState.UNREMARKABLE,
     ) -> AbstractContextManager[None]:
         """Return a context in which the node serves a request for `path` by a command that has `client_lists`.
 
@@ -275,13 +261,15 @@ class Privacy:
         orders = orders_of(launcher_lists if client_lists is None else client_lists)
         if client_lists is None and not (is_sumdb_off or orders):
             return nullcontext()
-        decision = PrivacyDecision(path, client_lists, is_sumdb_off=is_sumdb_off)
+        decision = PrivacyDecision(path, client_lists, is_sumdb_off=is_sumdb_off, go_sum=go_sum)
         if any(lists.hides(path) for lists in self._remembered):
             decision = decision._replace(answers=self._changed_answers(decision))
         if is_sumdb_off != self._is_sumdb_off(_NO_PATTERNS):
             decision = decision._replace(answers=(decision.answers, is_sumdb_off))
         for order in orders:
             decision = decision._replace(order=order).following(order.untried, self.upstream())
+        if client_lists is not None and not decision.proxies:
+            self.suspected.record_need(path)
         return _applying(decision)
 
     def prefetching(self, path: str) -> AbstractContextManager[None]:
@@ -289,6 +277,8 @@ class Privacy:
         served = current_decision()
         order = served.order or self._current().order
         if not served.is_sumdb_off and order.whole == (UPSTREAM,):
+            if served.command_lists is not None:
+                self.suspected.record_need(path)
             return nullcontext()
         decision = PrivacyDecision(
             path, answers=served.answers, is_sumdb_off=served.is_sumdb_off or None, order=order
@@ -326,6 +316,17 @@ class Privacy:
     def may_tell_peers(self, path: str) -> bool:
         """Return whether anyone may learn `path`. If not, the team that shares it still may; see `owner`."""
         return self.may_prefetch(path) and not self.is_unchecked(path)
+
+    def may_tell_public_swarm(self, path: str) -> bool:
+        """Like `may_tell_peers`, but also leave out a path that is only suspected; see `suspected_paths.py`."""
+        if not self.may_tell_peers(path):
+            return False
+        decision = _decision_for(path)
+        if decision.go_sum is GoSumState.LACKS_HASH and self._would_go_look_up(path):
+            return True
+        was_private = path in self._requested and any(lists.narrowed().hides(path) for lists in self._remembered)
+        has_doubt = was_private or decision.go_sum is GoSumState.UNREAD
+        return self.suspected.allows(path, has_other_doubt=has_doubt, has_own_proxies=bool(decision.proxies))
 
     def may_prefetch(self, path: str) -> bool:
         """Return whether `path` counts as public for all commands, is not withheld, and no team's policy hides it."""
@@ -452,15 +453,19 @@ class Privacy:
 
     def record_lookup(self, path: str) -> None:
         """Record that the command being served needs a hash that its go.sum lacks, so that `go` would look it up."""
+        if self.unchecked.matches(path) and self._would_go_look_up(path):
+            self.unchecked.release([path])
+
+    def _would_go_look_up(self, path: str) -> bool:
         decision = _decision_for(path)
         is_sumdb_on = decision.is_sumdb_off is False and not self._skips_sumdb(decision)
-        if (
-            is_sumdb_on
-            and self.unchecked.matches(path)
-            and not self.is_firmly_withheld(path)
-            and self.may_forward_lookup(path)
-        ):
-            self.unchecked.release([path])
+        return is_sumdb_on and not self.is_firmly_withheld(path) and self.may_forward_lookup(path)
+
+    def record_verified(self, path: str) -> None:
+        """Record that the checksum database has a version of `path`, which ends all doubts. Patterns still apply."""
+        self.suspected.record_public([path])
+        self.unchecked.release([path])
+        self.withheld.release([path])
 
     def is_unchecked(self, path: str) -> bool:
         """Return whether GOSUMDB=off or a doubt keeps `path` from the checksum database and from peers."""
@@ -576,11 +581,13 @@ class Privacy:
         self.remember_unchecked(read_saved_paths(data, DeclaredFile.UNCHECKED))
         self._firmly_withheld.add(read_saved_paths(data, DeclaredFile.FIRMLY_WITHHELD))
         self.withhold(read_saved_paths(data, DeclaredFile.WITHHELD))
+        self.suspected.add(read_saved_paths(data, DeclaredFile.SUSPECTED))
 
     @property
     def state(self) -> tuple[object, ...]:
         """A value that changes whenever the set of private paths may have changed."""
-        counts = len(self._requested), self._revealed_count, self.unchecked.version, self.withheld.version
+        versions = self.unchecked.version, self.withheld.version, self.suspected.saved.version
+        counts = len(self._requested), self._revealed_count, versions
         return self._current_node_lists(), self._remembered, counts, self.shared, self._is_sumdb_off(_NO_PATTERNS)
 
     def to_json(self) -> PrivacyReport:

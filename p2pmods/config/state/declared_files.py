@@ -36,6 +36,8 @@ class DeclaredFile(Enum):
                 "no path is withheld", Care.PRIVACY)
     FIRMLY_WITHHELD = ("cloned.json", 64 * _MIB, "each module that unchecked.json lists is withheld",
                        "no path is firmly withheld", Care.PRIVACY)
+    SUSPECTED = ("suspected.json", 64 * _MIB, "only modules that are known to be public go to the public swarm",
+                 "no path is suspected", Care.PRIVACY)
     PROJECTS = ("projects.json", 512 * _MIB, "only the projects that you add are announced",
                 "no project is known or hidden", Care.GUARDED)
     # These two limits have room for a team that has used up its quota.

@@ -8,6 +8,8 @@ from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+import trio
+
 from p2pmods.base.concurrency.waiting_clients import client_waits
 from p2pmods.base.errors import MalformedData, printable
 from p2pmods.base.httpd.browser_guard import decode_path, is_host_allowed, is_ip_literal, is_read, is_same_origin
@@ -190,6 +192,7 @@ class App:
             if isinstance(route, NodeRoute):
                 return text(404, "not found")
             if not (cached_only or access.is_offline or isinstance(route, SumdbRoute)):
+                await self._suspect_if_withheld(module_path(route), access)
                 self._record_evidence(route, access)
             if access.is_public_only:
                 return await self._apis.public_modules.respond(
@@ -203,10 +206,10 @@ class App:
                 self._privacy.record_request(module_path(route), has_known_patterns=access.private is not None)
             searches = self._searches
             proxy = self._apis.module_proxy
+            launcher_lists = access.session.private if access.session else ()
+            go_sum = access.go_sum_state(route.key if isinstance(route, FileRoute) else None)
             with (
-                self._privacy.serving(
-                    module_path(route), access.private, access.session.private if access.session else ()
-                ),
+                self._privacy.serving(module_path(route), access.private, launcher_lists, go_sum),
                 searches.handling(route, access.session, request.client, proxy.is_package_path, proxy.find_copy),
             ):
                 if isinstance(route, FileRoute) and access.lacks_hash(route.key):
@@ -220,6 +223,11 @@ class App:
                     import_paths=searches.targets(access.session),
                     falls_back=falls_back,
                 )
+
+    async def _suspect_if_withheld(self, path: str, access: Access) -> None:
+        """A download ends the withholding, but the node has not checked the project of an uninspected client."""
+        if access.private is None and not access.is_public_only and self._privacy.is_withheld(path):
+            await trio.to_thread.run_sync(self._privacy.suspected.add, [path])
 
     def _record_evidence(self, route: ModuleRoute, access: Access) -> None:
         """Note a download. An editor requests other metadata even of cached modules, and often without GOPRIVATE."""

@@ -89,7 +89,7 @@ class BulkFetch:
         reason: str | None = None
         with (
             error_boundary("prefetch", file=str(key)) as boundary,
-            self._privacy.serving(key.module.path, self._access.private),
+            self._privacy.serving(key.module.path, self._access.private, go_sum=self._access.go_sum_state(key)),
         ):
             if self._access.lacks_hash(key):
                 self._privacy.record_lookup(key.module.path)

@@ -108,7 +108,7 @@ class SumdbApi:
             except Withheld:
                 with privacy.forwarding_lookup(module.path, is_allowed):
                     response = await sumdb.lookup(module)
-        privacy.unchecked.release([module.path])
+        privacy.record_verified(module.path)
         return _with_oldest_head(sumdb, response) if is_for_guest() else response
 
 

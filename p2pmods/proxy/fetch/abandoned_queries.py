@@ -23,7 +23,8 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from p2pmods.base.concurrency.supervision import Tasks
-    from p2pmods.config.privacy.privacy import Privacy, Route
+    from p2pmods.config.privacy.privacy import Privacy
+    from p2pmods.config.privacy.route import Route
     from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 
 MAX_QUERIES: Final = 64

@@ -291,6 +291,7 @@ class Prover:
 
     async def attach_proof(self, module: ModuleVersion, proof: Proof) -> None:
         """Attach `proof` to the cached files of `module`, and stop serving those that it contradicts."""
+        self._privacy.record_verified(module.path)
         with suppress(StoreError):
             if not self._store.has_rows(module):  # If its files are still queued, `on_committed` attaches it.
                 return
@@ -382,6 +383,7 @@ class Prover:
             self._store.file_rows.on_change.subscribed(on_rows_changed),
             self._privacy.unchecked.on_change.subscribed(wake_soon),
             self._privacy.withheld.on_change.subscribed(wake_soon),
+            self._privacy.suspected.saved.on_change.subscribed(wake_soon),
             self._network.on_change.subscribed(self.wake),
         ):
             await self._run_rounds()

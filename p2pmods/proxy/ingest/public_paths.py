@@ -9,7 +9,7 @@ that the node has never seen. Matching no pattern is not enough, so something mu
 
 The first alone would cover little, because `go` stores no records while go.sum is complete.
 
-The first two also release a path that was used with GOSUMDB=off.
+The first two also release a path that was used with GOSUMDB=off, or that is kept from the public swarm.
 
 The node links a project's files into the store unasked, so there a stored file is no evidence. Instead, `Privacy`
 knows which paths were requested or announced as verified by a teammate. A host such as golang.org counts too.
@@ -74,11 +74,13 @@ class PublicPaths:
             candidates = set(filter(self._privacy.may_ask_sumdb, paths))
             unchecked, withheld = self._privacy.unchecked.all(), self._privacy.withheld.all()
             unrequested = {path for path in candidates - self.public if not paths[path]}
-            unknown = self._unrecorded(unrequested | unchecked | withheld)
+            suspected = self._privacy.suspected.saved.all()
+            unknown = self._unrecorded(unrequested | unchecked | withheld | suspected)
         except StoreError:
             self._privacy_state, self.withheld = None, frozenset()
             raise
         self.public, self.withheld = frozenset(candidates - unknown), frozenset(unknown)
+        self._privacy.suspected.record_public(suspected - unknown)
         self._privacy.unchecked.release(unchecked - unknown)
         self._privacy.assume_public(withheld - unknown)
 

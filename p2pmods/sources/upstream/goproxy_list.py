@@ -64,7 +64,8 @@ from p2pmods.sources.upstream.sumdb import SumdbAccess
 from p2pmods.store.trust.evidence import Source, SourceKind
 
 if TYPE_CHECKING:
-    from p2pmods.config.privacy.privacy import Privacy, Route
+    from p2pmods.config.privacy.privacy import Privacy
+    from p2pmods.config.privacy.route import Route
     from p2pmods.go.gomod.goproxy import ProxyStep
     from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
     from p2pmods.sources.upstream.net.login_guard import PausedLogin

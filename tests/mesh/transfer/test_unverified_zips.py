@@ -14,7 +14,7 @@ import trio
 
 from p2pmods.base.concurrency.foreground import Foreground
 from p2pmods.base.errors import PeerError, PeerRefused
-from p2pmods.config.privacy.privacy import Route
+from p2pmods.config.privacy.route import Route
 from p2pmods.go.gomod.goproxy import parse_goproxy
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion

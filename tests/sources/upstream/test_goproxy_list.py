@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from p2pmods.base.errors import InvalidVersion, NotFound, Refused, SourceError, Unavailable
-from p2pmods.config.privacy.privacy import Route
+from p2pmods.config.privacy.route import Route
 from p2pmods.go.gomod.goproxy import parse_goproxy
 from p2pmods.sources.upstream.errors import UpstreamFailed
 from p2pmods.sources.upstream.file_url import file_path

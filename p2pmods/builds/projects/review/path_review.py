@@ -55,6 +55,12 @@ class PathFacts:
     # this path. That is false for a path that only another branch or a later commit has.
     was_listed_during_download: bool = False
 
+    @property
+    def is_suspected(self) -> bool:
+        """Whether something points to this path or its owner, whatever the user has confirmed."""
+        has_sign = self.owner_is_mentioned or self.owner_is_related
+        return self.is_cloned or (has_sign and not self.is_from_public_proxy)
+
 
 class Reason(StrEnum):
     """Why a path is withheld or sent. The reasons to withhold come first, the most urgent at the top."""

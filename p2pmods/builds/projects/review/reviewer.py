@@ -79,7 +79,7 @@ class PathReviewer:
         for projects in repositories.values():
             usages += usages_of(projects, unknown, self._privacy.is_named, is_followed=self._projects.is_followed)
         finder = FactFinder(usages, self._copies(active), self._privacy, self._store)
-        verdicts = _decide_all(finder.facts(finder.paths))
+        verdicts = _decide_all(self._suspect(finder.facts(finder.paths)))
         self._usages = usages
         self._reasons = {path: verdicts[path].reason for path in _withheld(verdicts)}
         self._privacy.withhold_firmly(_with_reason(Reason.CLONED, verdicts))
@@ -146,6 +146,22 @@ class PathReviewer:
         hidden |= self._mentioned(Path(directory), known, usage, may_wait=may_wait)
         if hidden:
             self._privacy.withhold_firmly(hidden)
+        self.suspect_related(directory, others)
+
+    def suspect_related(self, directory: str, paths: Iterable[str]) -> None:
+        """Keep from the public swarm those `paths` of a command that have the owner of its project or of a clone.
+
+        This is quick, and needs no known project, so it can come before the command's first request.
+        """
+        known = self._projects.find(directory)
+        owners = read_hints(Path(directory), locate(directory)).owners.union(known.hints.owners if known else ())
+        owners |= self._copies([known] if known else []).cloned_owners
+        self._privacy.suspected.add({path for path in paths if owner_of(path) in owners})
+
+    def _suspect(self, facts: Mapping[str, PathFacts]) -> Mapping[str, PathFacts]:
+        """Keep from the public swarm the paths that `facts` point to, and return `facts`."""
+        self._privacy.suspected.add(path for path in facts if facts[path].is_suspected)
+        return facts
 
     def _mentioned(self, directory: Path, known: KnownProject | None, usage: Usage, *, may_wait: bool) -> set[str]:
         """Return those paths of a command that are withheld because its project mentions their owner."""
@@ -228,7 +244,7 @@ class PathReviewer:
         paths = set(usage.paths)
         without_vendor = replace(usage, paths=paths & requested, is_vendored=False)
         finder = FactFinder([*self._usages, usage, without_vendor], copies, self._privacy, self._store)
-        verdicts = _decide_all(finder.facts(paths))
+        verdicts = _decide_all(self._suspect(finder.facts(paths)))
         doubtful = _withheld(verdicts)
         public = doubtful - self._public.without_evidence(doubtful)  # This is too slow for all paths.
         bypassing = set(filter(finder.has_bypassed_node, doubtful - public))

@@ -42,6 +42,8 @@ async def _check(node: NodeServices, request: ControlRequest) -> LocationsReport
     toolchain = request.body.optional("toolchain", str)
     await trio.to_thread.run_sync(_record_requests, node, keys)
     session = node.sessions.session(str(request.body.get("session")))
+    if session is not None and session.project:
+        await trio.to_thread.run_sync(node.path_review.suspect_related, session.project, _paths(keys))
     is_withheld = partial(node.privacy.may_be_on_earlier_proxy, session.private if session else ())
     return await node.file_commands.locate(
         keys, toolchain, session.listed_h1 if session else lambda _: None, is_withheld

@@ -1,0 +1,112 @@
+"""A command's request for a possibly private path stays out of the public swarm, and its other requests do not."""
+
+from __future__ import annotations
+
+import pytest
+
+from p2pmods.config.settings.go_upstream import UpstreamChooser
+from p2pmods.go.gomod.module import ModuleVersion
+from tests.builds.projects.samples import add_project, write_files
+from tests.go_commands import go, project
+from tests.mesh.public_swarm import replace_public_swarm
+from tests.sessions import fetch_as_get
+from tests.world import wait_offered, wait_until_connected
+
+pytestmark = [pytest.mark.slow, pytest.mark.go]
+
+OWNED = ModuleVersion("example.com/lib", "v1.0.0")  # The projects are called example.com/main.
+CORP = ModuleVersion("corp.example/lib", "v1.0.0")
+OPEN = ModuleVersion("open.example/log", "v1.0.0")
+MODULES = OWNED, CORP, OPEN
+REMOTE = {".git/objects/.keep": "", ".git/config": '[remote "origin"]\n\turl = git@git.corp.example:shop.git\n'}
+
+
+@pytest.fixture
+def start_fay(world, cluster, monkeypatch):
+    """Starts a node without an upstream, beside a peer that has all the modules."""
+    replace_public_swarm(monkeypatch)
+
+    async def start(*, is_public=True, upstream="off"):
+        swarm = {"swarm": "public"} if is_public else {}
+        peer = await cluster.start("peer", **swarm)
+        for module in map(world.publish, MODULES):
+            for kind in ("info", "mod", "zip"):
+                await peer.file(module, kind)
+        await peer.wait_proven()
+        fay = await cluster.start("fay", peer, upstream=upstream, **swarm)
+        await wait_until_connected(fay, peer)
+        for module in MODULES:
+            await wait_offered(peer, module)
+        return fay
+
+    return start
+
+
+async def downloadable(node, shop, **environ):
+    results = {module: await go(node, shop, f"mod download {module}", check=False, **environ) for module in MODULES}
+    return {module for module, result in results.items() if result.returncode == 0}
+
+
+def shop_that_lists_all(world):
+    """Nothing is required, so that one module's failure does not fail the others."""
+    listing = project(world, MODULES, name="listing")
+    return project(world, [], go_sum=(listing / "go.sum").read_text())
+
+
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [
+        pytest.param({}, {CORP, OPEN}, id="module path"),
+        pytest.param(REMOTE, {OPEN}, id="remote"),
+        pytest.param({"Makefile": "export GOPRIVATE=corp.example"}, {OPEN}, id="mention"),
+        pytest.param({".git/objects/.keep": ""}, {CORP, OPEN}, id="unreadable remotes"),
+    ],
+)
+async def test_build_sends_the_public_swarm_only_the_paths_that_nothing_points_to(world, start_fay, files, expected):
+    fay = await start_fay()
+    assert await downloadable(fay, write_files(shop_that_lists_all(world), files)) == expected
+
+
+@pytest.mark.parametrize(
+    ("is_default", "files", "expected"),
+    [
+        pytest.param(True, REMOTE, set(MODULES), id="public proxy"),
+        pytest.param(True, {"Makefile": "export GOPRIVATE=corp.example"}, {OWNED, OPEN}, id="mention"),
+        pytest.param(False, REMOTE, {OPEN}, id="corporate proxy"),
+    ],
+)
+async def test_user_of_the_public_proxy_gets_the_modules_of_the_projects_owner_in_an_outage(
+    world, start_fay, monkeypatch, is_default, files, expected
+):
+    monkeypatch.setattr(UpstreamChooser, "is_default", lambda _self, _step: is_default)
+    fay = await start_fay(upstream="http://127.0.0.1:9")
+    assert await downloadable(fay, write_files(shop_that_lists_all(world), files)) == expected
+
+
+async def test_team_still_serves_a_path_of_the_projects_owner(world, start_fay):
+    fay = await start_fay(is_public=False)
+    assert await downloadable(fay, write_files(shop_that_lists_all(world), REMOTE)) == set(MODULES)
+
+
+async def test_path_that_go_looks_up_goes_to_the_public_swarm(world, start_fay):
+    fay = await start_fay()
+    shop = shop_that_lists_all(world)
+    assert OWNED not in await downloadable(fay, shop)
+    (shop / "go.sum").write_text("")
+    await go(fay, shop, "list -m all")
+    await fetch_as_get(fay, OWNED)
+    assert OWNED in await downloadable(fay, shop)
+
+
+async def test_confirmation_and_restart_keep_a_private_path_from_the_public_swarm(world, cluster):
+    fay = await cluster.start("fay", replicate="off")
+    shop = project(world, [world.publish(OWNED, recorded=False), world.publish(OPEN, recorded=False)])
+    await go(fay, shop, "mod download")
+    await add_project(world, fay, OWNED, OPEN, name=shop.name)
+    for _ in range(2):
+        privacy = fay.node.commands.privacy
+        for module, is_sent in (OWNED, False), (OPEN, True):
+            assert privacy.may_tell_public_swarm(module.path) == is_sent
+            assert privacy.may_tell_peers(module.path)
+        await cluster.stop(fay)
+        fay = await cluster.start("fay", replicate="off")
