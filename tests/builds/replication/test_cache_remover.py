@@ -182,6 +182,7 @@ async def test_a_removal_does_not_count_as_a_clean_for_other_versions(laptop):
 async def test_a_version_that_is_not_only_a_spare_copy_stays(laptop, use):
     await laptop.start(LIB, OTHER)
     await laptop.add()
+    await laptop.settle()
     cache = laptop.cache
     if use == "unpacked":
         cache.unpacked(LIB).mkdir(parents=True)
@@ -192,6 +193,7 @@ async def test_a_version_that_is_not_only_a_spare_copy_stays(laptop, use):
     elif use == "downloaded again":
         shutil.rmtree(cache.download / "corp.example")
         fill_module_cache(laptop.world, cache.directory, LIB)
+        await laptop.settle()  # A clean counts for every version that go.sum lists when the node notices it.
     elif use == "blocked":
         await laptop.node.control("POST", "rm", {"modules": [str(LIB)]})
     else:
