@@ -20,7 +20,8 @@ class FixedPrivacy:
 
     state = ()
     unchecked = withheld = SimpleNamespace(all=frozenset, release=lambda _paths: None, on_change=Listeners())
-    suspected = SimpleNamespace(saved=unchecked, record_public=lambda _paths: None)
+    suspected = SimpleNamespace(saved=unchecked)
+    evidence = SimpleNamespace(record_public=lambda _paths: None)
 
     def __init__(self, patterns: str = "", goproxy: str = "off") -> None:
         self._steps = parse_goproxy(goproxy)
@@ -37,9 +38,6 @@ class FixedPrivacy:
     is_newly_unchecked = is_unchecked
 
     def reveal_recorded(self, paths, has_record) -> None:
-        pass
-
-    def assume_public(self, paths) -> None:
         pass
 
     def record_verified(self, path: str) -> None:

@@ -114,7 +114,7 @@ def test_withheld_path_is_exempt_for_a_command_a_pattern_or_a_verified_version(t
 def test_assumption_releases_a_path_unless_it_is_firmly_withheld(tmp_path, is_firm):
     privacy = open_privacy(tmp_path)
     (privacy.withhold_firmly if is_firm else privacy.withhold)({SECRET})
-    privacy.assume_public([SECRET])
+    privacy.evidence.record_confirmed([SECRET])
     assert privacy.is_withheld(SECRET) == is_firm
 
 

@@ -386,7 +386,7 @@ def test_an_unsaved_release_hides_no_other_path(disk):
     privacy = disk.privacy()
     privacy.withhold([SECRET])
     disk.full = {disk.data, disk.fallback}
-    privacy.assume_public([SECRET])
+    privacy.evidence.record_public([SECRET])
     privacy.withhold([])
     assert disk.refused
     assert disk.privacy().may_tell_peers(PUBLIC)

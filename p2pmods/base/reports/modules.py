@@ -122,6 +122,7 @@ class WhyReport(TypedDict):
     cooldown: NotRequired[CooldownReport | None]
     given: NotRequired[list[UploadReport]]  # uploads to teammates
     private: NotRequired[bool]  # whether the path is exempt from the checksum database
+    withheld: NotRequired[str | None]  # why background work does not send the path
     compiled: NotRequired[list[CompiledPackage]]
     projects: NotRequired[list[str]]  # the directories of this machine's projects that use it
     resting: NotRequired[list[str]]  # those of the resting projects that last used it

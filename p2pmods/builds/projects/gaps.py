@@ -28,7 +28,7 @@ class Progress(StrEnum):
 
 _TEXTS: Final = {
     Progress.OFF: "not downloading: the node is stopped, or `replicate` is off",
-    Progress.WITHHELD: "not downloading: may be private",
+    Progress.WITHHELD: "not downloading: possibly private",
     Progress.PRIVATE: "private: waiting for a `go` command or a teammate's copy",
     Progress.DIRECT: "on the node, but not in Go's module cache",
     Progress.SKIPPED: "not downloading: waiting for a `go` command",

@@ -429,7 +429,7 @@ class Planner:
             # A file is announced without its hash only if the checksum database records it.
             recorded = {need.path for need in announced if need.size and not need.h1}
             self.privacy.unchecked.release(recorded)
-            self.privacy.assume_public(recorded)
+            self.privacy.evidence.record_public(recorded)
             wanted = frozenset(filter(partial(self._may_keep, team), announced))
             found = {need for need, file in self.inventory.find(wanted).items() if file.is_verified or need.h1}
             here |= found

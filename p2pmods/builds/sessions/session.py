@@ -29,6 +29,7 @@ from p2pmods.config.privacy.suspected_paths import GoSumState
 from p2pmods.config.state.tokens import API_TOKEN_NAME
 from p2pmods.go.gocmd.upgrades import NO_UPGRADES, Upgrades
 from p2pmods.go.gomod.module import FileKind
+from p2pmods.go.gomod.paths import is_toolchain
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -80,7 +81,7 @@ class Session:
     last_used_at: float = 0.0
     first_request_at: float = math.inf  # on the trio clock
     has_failed_lookup: bool = False  # it did not get a tile of the checksum database, which `stats` omits
-    has_downloaded: bool = False  # it has requested a go.mod or a zip other than a toolchain
+    has_downloaded: bool = False  # it has received a go.mod or a zip other than a toolchain
     has_ended: bool = False
 
     @property
@@ -151,6 +152,15 @@ class Access:
         session = self.session
         is_unread = session is not None and session.has_environment and not session.has_all_pins
         return GoSumState.UNREAD if is_unread else GoSumState.UNREMARKABLE
+
+    def is_download(self, key: FileKey) -> bool:
+        """An editor requests other metadata even of cached modules, and often without GOPRIVATE."""
+        return key.kind is not FileKind.INFO and not (self.is_offline or is_toolchain(key.module.path))
+
+    def downloads_as_public(self, key: FileKey) -> bool:
+        """Return whether a request for the file shows that the client has no pattern for its path."""
+        is_hidden = any(lists.hides(key.module.path) for lists in self.private or ())
+        return self.is_download(key) and not (is_hidden or self.is_provisional)
 
     def lacks_hash(self, key: FileKey) -> bool:
         """Return whether the file has a hash, and the client's go.sum is known not to list it."""

@@ -211,7 +211,7 @@ class RepositoryGet:
         public = self._prefetcher.known_public(modules[path] for path in doubts) if doubts else set()
         for path, doubt in doubts.items():
             if path not in public:
-                raise UserError(f"{path} may be private: {doubt}")
+                raise UserError(f"{path} is possibly private: {doubt}")
 
     def _search(self, reader: CommitReader, commit: str) -> Mentions:
         in_commit = trio.run(self._commit_search.search, reader, [commit])[commit]

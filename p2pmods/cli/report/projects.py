@@ -72,7 +72,7 @@ def project_lines(report: ProjectsReport, *, is_running: bool, last_hint: str = 
         notes.append(not_restored_note())
     # An older node gives no reason.
     unexplained = describe(item for item in readable if item.get("withheld") and "withholding" not in item)
-    notes += [f"{printable(text, 1000)}: modules that may be private are not prefetched." for text in unexplained]
+    notes += [f"{printable(text, 1000)}: possibly private modules are not prefetched." for text in unexplained]
     notes += notice_lines(withheld_notices(repositories, GoSettings(os.environ)))
     lines = table([("DIRECTORY", "OFFLINE BUILD", "COPIES", "LAST USED"), *rows])
     return [
@@ -176,7 +176,7 @@ def projects_text(summary: ProjectsSummary) -> str:
     if single := counts["single"]:
         parts.append(f"{single:,} not yet copied by a teammate")
     if withheld := summary.get("withheld"):
-        parts.append(f"{withheld:,} with modules that may be private (see `{suggest('projects')}`)")
+        parts.append(f"{withheld:,} with possibly private modules (see `{suggest('projects')}`)")
     if counts["partial"]:
         parts.append(f"{counts['partial']:,} only partly replicated")
     if resting:

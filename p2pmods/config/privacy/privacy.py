@@ -48,6 +48,7 @@ import structlog
 
 from p2pmods.base.concurrency.request_context import current_context, using_context
 from p2pmods.base.errors import StoreError
+from p2pmods.config.privacy.path_evidence import PathEvidence
 from p2pmods.config.privacy.route import Route
 from p2pmods.config.privacy.suspected_paths import GoSumState, SuspectedPaths
 from p2pmods.config.privacy.team_paths import SharedPaths
@@ -105,6 +106,7 @@ class PrivacyDecision(NamedTuple):
     answers: object = None  # where a command may send the path, if that differs from other clients
     is_allowed: bool = True  # see `Privacy.for_project`
     is_sumdb_off: bool | None = None  # whether the command or project has GOSUMDB=off; None leaves it to the node
+    is_download: bool = False  # whether a client without a pattern for the path wants its go.mod or zip
     lookup_rule: Callable[[str], bool] | None = None  # see `Privacy.forwarding_lookup`
     proxies: Steps = ()  # the GOPROXY entries to follow, unless they are just the upstream
     order: ProxyOrder | None = None  # the command's, for the prefetches that its request starts
@@ -173,8 +175,8 @@ class Privacy:
         self.unchecked = UncheckedPaths(config.data)
         self.withheld = UncheckedPaths(config.data, DeclaredFile.WITHHELD)
         self._firmly_withheld = UncheckedPaths(config.data, DeclaredFile.FIRMLY_WITHHELD)
-        self.suspected = SuspectedPaths(config.data, self._is_known_to_sumdb, self.has_default_upstream)
-        self._assumed_public: set[str] = set()
+        self.suspected = SuspectedPaths(config.data, self._has_evidence, self.has_default_upstream)
+        self.evidence = PathEvidence(self.withheld, self.suspected.saved)
         self._file = StateFile(config.data, DeclaredFile.PRIVATE)
         self._remembered = self._file.load(_parse_lists) or ()  # the lists of all commands seen so far
         if self._file.damage is not None:
@@ -250,6 +252,8 @@ class Privacy:
         client_lists: Sequence[PrivateLists] | None,
         launcher_lists: Sequence[PrivateLists] = (),
         go_sum: GoSumState = GoSumState.UNREMARKABLE,
+        *,
+        is_download: bool = False,
     ) -> AbstractContextManager[None]:
         """Return a context in which the node serves a request for `path` by a command that has `client_lists`.
 
@@ -260,8 +264,10 @@ class Privacy:
         is_sumdb_off = has_sumdb_mark(self._sessions() if client_lists is None else client_lists)
         orders = orders_of(launcher_lists if client_lists is None else client_lists)
         if client_lists is None and not (is_sumdb_off or orders):
-            return nullcontext()
-        decision = PrivacyDecision(path, client_lists, is_sumdb_off=is_sumdb_off, go_sum=go_sum)
+            return downloading(path) if is_download else nullcontext()
+        decision = PrivacyDecision(
+            path, client_lists, is_sumdb_off=is_sumdb_off, go_sum=go_sum, is_download=is_download
+        )
         if any(lists.hides(path) for lists in self._remembered):
             decision = decision._replace(answers=self._changed_answers(decision))
         if is_sumdb_off != self._is_sumdb_off(_NO_PATTERNS):
@@ -463,9 +469,8 @@ class Privacy:
 
     def record_verified(self, path: str) -> None:
         """Record that the checksum database has a version of `path`, which ends all doubts. Patterns still apply."""
-        self.suspected.record_public([path])
+        self.evidence.record_public([path])
         self.unchecked.release([path])
-        self.withheld.release([path])
 
     def is_unchecked(self, path: str) -> bool:
         """Return whether GOSUMDB=off or a doubt keeps `path` from the checksum database and from peers."""
@@ -474,9 +479,8 @@ class Privacy:
 
     def is_withheld(self, path: str) -> bool:
         """Return whether `path` may be private although no pattern says so. A command's own request is exempt."""
-        has_doubt = self.is_firmly_withheld(path) or (
-            self.withheld.matches(path) and not self.is_assumed_public(path)
-        )
+        is_doubtful = self.withheld.matches(path) and not _decision_for(path).is_download
+        has_doubt = is_doubtful or self.is_firmly_withheld(path)
         if not has_doubt or _decision_for(path).command_lists is not None:
             return False
         return not self.is_named(path) and not self._is_known_to_sumdb(path)
@@ -488,7 +492,7 @@ class Privacy:
         )
 
     def withhold_firmly(self, paths: set[str]) -> None:
-        """Withhold paths even after `assume_public`, or once their clones are gone. Blocks."""
+        """Withhold paths even after a confirmation, or once their clones are gone. Blocks."""
         self._firmly_withheld.add(paths)
         self.remember_unchecked(paths)
 
@@ -496,19 +500,12 @@ class Privacy:
         """Return whether a pattern decides about `path`. An earlier command's `*` says nothing about it."""
         return self._hides((lists.narrowed() for lists in self._client_lists_for(path)), path)
 
-    def is_assumed_public(self, path: str) -> bool:
-        return path in self._assumed_public and not self.is_firmly_withheld(path)
-
-    def assume_public(self, paths: Iterable[str]) -> None:
-        """End the doubt about paths that a request or trusted settings treat as public. Patterns still apply."""
-        for path in paths:
-            if len(self._assumed_public) < MAX_PUBLIC_PATHS:
-                self._assumed_public.add(path)
-            self.withheld.release([path])
+    def is_known_public(self, path: str) -> bool:
+        return self.evidence.shows_public(path) and not self.is_firmly_withheld(path)
 
     def withhold(self, paths: Iterable[str]) -> None:
-        """Save `paths` as withheld, unless they are assumed to be public. Blocks."""
-        self.withheld.add(path for path in paths if not self.is_assumed_public(path))
+        """Save `paths` as withheld, unless they are known to be public. Blocks."""
+        self.withheld.add(path for path in paths if not self.is_known_public(path))
         self.withheld.save_releases()
 
     def is_newly_unchecked(self, path: str) -> bool:
@@ -529,8 +526,9 @@ class Privacy:
             self._firmly_withheld.release([path])
             decision = _decision_for(path)
             is_from_public_proxy = self.has_default_upstream() and not decision.proxies
-            if was_withheld and is_from_public_proxy and not self._skips_sumdb(decision):
-                self.unchecked.release([path])
+            if is_from_public_proxy and not self._skips_sumdb(decision):
+                self.evidence.record_public([path])
+                self.unchecked.release([path] if was_withheld else [])
         if _decision_for(path).command_lists is not None and self.may_tell_peers(path):
             self._record_public(path)
 
@@ -634,6 +632,9 @@ class Privacy:
         with suppress(StoreError):
             return is_toolchain(path) or self._is_verified(path)
         return False
+
+    def _has_evidence(self, path: str) -> bool:
+        return self.is_known_public(path) or self._is_known_to_sumdb(path)
 
     def _hides(self, client_lists: Iterable[PrivateLists], path: str) -> bool:
         all_lists = chain(self._current_node_lists(), client_lists)
@@ -758,6 +759,11 @@ def current_decision() -> PrivacyDecision:
     """Return the decision for the request that the calling task serves."""
     decision = current_context().privacy
     return decision if isinstance(decision, PrivacyDecision) else _NO_PATTERNS
+
+
+def downloading(path: str) -> AbstractContextManager[None]:
+    """Return a context for the download of a client whose settings are unknown, and which has named `path` itself."""
+    return _applying(PrivacyDecision(path, is_download=True))
 
 
 def _decision_for(path: str) -> PrivacyDecision:

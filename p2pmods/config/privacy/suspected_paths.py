@@ -43,31 +43,23 @@ class GoSumState(Enum):
 
 
 class SuspectedPaths:
-    """The suspected paths, and the evidence that clears them. Thread-safe.
+    """The suspected paths. Thread-safe.
 
-    `is_verified` returns whether the cache has a verified version of a path, and `has_default_upstream` whether the
-    upstream has no proxy but Go's default one.
+    `has_evidence` returns whether a path is known to be public, and `has_default_upstream` whether the upstream has
+    no proxy but Go's default one.
     """
 
     def __init__(
-        self, data: Path, is_verified: Callable[[str], bool], has_default_upstream: Callable[[], bool]
+        self, data: Path, has_evidence: Callable[[str], bool], has_default_upstream: Callable[[], bool]
     ) -> None:
         self.saved = UncheckedPaths(data, DeclaredFile.SUSPECTED)
-        self._is_verified = is_verified
+        self._has_evidence = has_evidence
         self._has_default_upstream = has_default_upstream
-        self._public: set[str] = set()
         self._for_default_proxy: set[str] = set()
 
     def add(self, paths: Iterable[str]) -> None:
         """Suspect those `paths` that are not known to be public. Blocks."""
         self.saved.add(path for path in paths if not self.saved.has(path) and not self._is_public(path))
-
-    def record_public(self, paths: Iterable[str]) -> None:
-        """Clear paths that the checksum database has, or that a verified go.mod mentions."""
-        for path in paths:
-            if len(self._public) < MAX_PATHS:
-                self._public.add(path)
-            self.saved.release([path])
 
     def record_need(self, path: str) -> None:
         """Record that an inspected command, which has no proxy besides the upstream, needs `path`."""
@@ -83,4 +75,4 @@ class SuspectedPaths:
         return is_sent_anyway or self._is_public(path)
 
     def _is_public(self, path: str) -> bool:
-        return path in self._public or is_on_public_host(path) or self._is_verified(path)
+        return is_on_public_host(path) or self._has_evidence(path)

@@ -16,10 +16,9 @@ from p2pmods.base.httpd.browser_guard import decode_path, is_host_allowed, is_ip
 from p2pmods.base.httpd.message import CLIENT_CLOSED, Response, Upload, text
 from p2pmods.builds.sessions.go_sessions import has_exited_unread
 from p2pmods.builds.sessions.session import Access, SessionRegistry
+from p2pmods.config.privacy.privacy import downloading
 from p2pmods.config.settings.self_address import FALLBACK_MARK
 from p2pmods.config.state.tokens import API_TOKEN_NAME
-from p2pmods.go.gomod.module import FileKind
-from p2pmods.go.gomod.paths import is_toolchain
 from p2pmods.node.api.authentication import CONTAINER, sent_secret
 from p2pmods.node.api.dashboard import STATIC_FILES, static_response
 from p2pmods.node.api.module_proxy_responses import CACHE_ONE_MINUTE, NO_STORE, adapted_to_client, unshared
@@ -48,7 +47,7 @@ if TYPE_CHECKING:
     from p2pmods.node.api.module_proxy import ModuleProxyApi
     from p2pmods.node.api.public_modules import PublicModulesApi
     from p2pmods.node.api.publishing import PublishApi
-    from p2pmods.node.api.routes import ModuleRoute, Route
+    from p2pmods.node.api.routes import Route
     from p2pmods.node.api.sumdb import SumdbApi
 
 MAX_CONTROL_BODY: Final = 32 << 20  # bytes; room for a 16 MiB go.sum encoded in JSON
@@ -193,11 +192,12 @@ class App:
                 return text(404, "not found")
             if not (cached_only or access.is_offline or isinstance(route, SumdbRoute)):
                 await self._suspect_if_withheld(module_path(route), access)
-                self._record_evidence(route, access)
             if access.is_public_only:
-                return await self._apis.public_modules.respond(
-                    route, access, cached_only=cached_only, client=request.client, target=path, falls_back=falls_back
-                )
+                respond = partial(self._apis.public_modules.respond, route, access, cached_only=cached_only)
+                if cached_only or isinstance(route, SumdbRoute):
+                    return await respond(client=request.client, target=path, falls_back=falls_back)
+                with downloading(module_path(route)):
+                    return await respond(client=request.client, target=path, falls_back=falls_back)
             if isinstance(route, SumdbRoute):
                 return await self._apis.sumdb.respond(route, access, cached_only=cached_only)
             if withhold_parent_probe(route, access, self._privacy):
@@ -208,8 +208,11 @@ class App:
             proxy = self._apis.module_proxy
             launcher_lists = access.session.private if access.session else ()
             go_sum = access.go_sum_state(route.key if isinstance(route, FileRoute) else None)
+            is_download = isinstance(route, FileRoute) and not cached_only and access.downloads_as_public(route.key)
             with (
-                self._privacy.serving(module_path(route), access.private, launcher_lists, go_sum),
+                self._privacy.serving(
+                    module_path(route), access.private, launcher_lists, go_sum, is_download=is_download
+                ),
                 searches.handling(route, access.session, request.client, proxy.is_package_path, proxy.find_copy),
             ):
                 if isinstance(route, FileRoute) and access.lacks_hash(route.key):
@@ -228,16 +231,6 @@ class App:
         """A download ends the withholding, but the node has not checked the project of an uninspected client."""
         if access.private is None and not access.is_public_only and self._privacy.is_withheld(path):
             await trio.to_thread.run_sync(self._privacy.suspected.add, [path])
-
-    def _record_evidence(self, route: ModuleRoute, access: Access) -> None:
-        """Note a download. An editor requests other metadata even of cached modules, and often without GOPRIVATE."""
-        path = module_path(route)
-        is_download = isinstance(route, FileRoute) and route.key.kind is not FileKind.INFO and not is_toolchain(path)
-        is_hidden = any(lists.hides(path) for lists in access.private or ())
-        if (is_download or access.is_public_only) and not (is_hidden or access.is_provisional):
-            self._privacy.assume_public([path])
-        if is_download and access.session is not None:
-            access.session.has_downloaded = True
 
     def _authenticate(self, path: str, headers: Headers) -> tuple[Access | None, str]:
         """Return the request's access, or None if it lacks a valid credential, and the path without its prefixes."""

@@ -320,6 +320,10 @@ class ModuleProxyApi:
                 self._pin(result, Pin(session.origin))
         if result.source is SourceKind.UPSTREAM:
             self._privacy.record_download(result.key.module.path)
+        if not cached_only and access.downloads_as_public(result.key):
+            self._privacy.evidence.record_confirmed([result.key.module.path])
+        if not cached_only and access.is_download(result.key) and session is not None:
+            session.has_downloaded = True
         has_checksum = result.key.kind is not FileKind.INFO
         if has_checksum and not result.proven and self._may_be_verified(result.key.module.path):
             self._unproven_deliveries.record(result.key, session.origin or client if session else client)

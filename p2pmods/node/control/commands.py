@@ -30,6 +30,7 @@ from p2pmods.node.control.request_body import invalid_field, parse_module, rejec
 from p2pmods.node.control.route_table import ControlRequest, UnknownResource, route
 from p2pmods.node.control.store_reports import held_report, refused_report, why_report
 from p2pmods.node.control.team_commands import edit_team
+from p2pmods.node.control.withheld_notices import describe_cause
 from p2pmods.protocol.membership.messages import MAX_REVOKED
 
 if TYPE_CHECKING:
@@ -137,6 +138,8 @@ async def _why(node: CommandTarget, request: ControlRequest) -> WhyReport:
         report["protected"] = await trio.to_thread.run_sync(reports.last_copies.protections, {f"{module}.zip"})
     report["vanished"] = vanished[0] if vanished else None
     report["private"] = node.commands.is_private(module.path)
+    is_withheld = reports.is_withheld(module.path)
+    report["withheld"] = describe_cause(reports.withheld_reason(module.path)) if is_withheld else None
     if compiled := await trio.to_thread.run_sync(node.commands.compiled.find, str(module)):
         report["compiled"] = compiled
     return report

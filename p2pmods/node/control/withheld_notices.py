@@ -22,11 +22,11 @@ if TYPE_CHECKING:
 
 MAX_ASSIGNMENTS_LENGTH: Final = 900  # The dashboard would cut a longer command short, which could drop patterns.
 _CAUSES: Final = {
-    "script": "a file in the project suggests that GOPRIVATE covers it or its owner, so it may be private",
-    "cloned": "`go` has cloned it, so it may be private",
-    "owner": "it has the same owner as a project or a cloned module, so it may be private",
+    "script": "a file in the project suggests that GOPRIVATE covers it or its owner, so it is possibly private",
+    "cloned": "`go` has cloned it, so it is possibly private",
+    "owner": "it has the same owner as a project or a cloned module, so it is possibly private",
     "vendored": "a vendored build does not show which modules are private",
-    "unread": "some of the project's files have not been searched for GOPRIVATE, so it may be private",
+    "unread": "some of the project's files have not been searched for GOPRIVATE, so it is possibly private",
     "no_proxy_known": "it is private, and no command has shown which proxy has it",
     "goproxy": "only your own commands can follow the project's GOPROXY",
 }
@@ -51,8 +51,12 @@ def withheld_notices(repositories: Sequence[RepositoryReport], settings: GoSetti
 
 def _text(name: str, item: WithheldReport) -> str:
     others = f" (and {item['paths'] - 1:,} more)" if item["paths"] > 1 else ""
-    cause = _CAUSES.get(item["reason"], "it may be private")
-    return f"the node does not prefetch {item['example']}{others} for {name}: {cause}"
+    return f"the node does not prefetch {item['example']}{others} for {name}: {describe_cause(item['reason'])}"
+
+
+def describe_cause(reason: str) -> str:
+    """Return the words for a reason to withhold a path."""
+    return _CAUSES.get(reason, "it is possibly private")
 
 
 def _hint(item: WithheldReport, values: GoValues) -> str:

@@ -11,8 +11,9 @@ The first alone would cover little, because `go` stores no records while go.sum 
 
 The first two also release a path that was used with GOSUMDB=off, or that is kept from the public swarm.
 
-The node links a project's files into the store unasked, so there a stored file is no evidence. Instead, `Privacy`
-knows which paths were requested or announced as verified by a teammate. A host such as golang.org counts too.
+The node links a project's files into the store unasked, so there a stored file is no evidence. Instead,
+`PathEvidence` knows which paths Go's public proxy has served, or a teammate has verified. A host such as golang.org
+counts too.
 """
 
 from __future__ import annotations
@@ -80,24 +81,23 @@ class PublicPaths:
             self._privacy_state, self.withheld = None, frozenset()
             raise
         self.public, self.withheld = frozenset(candidates - unknown), frozenset(unknown)
-        self._privacy.suspected.record_public(suspected - unknown)
         self._privacy.unchecked.release(unchecked - unknown)
-        self._privacy.assume_public(withheld - unknown)
+        self._privacy.evidence.record_public((withheld | suspected) - unknown)
 
     def is_obvious(self, path: str) -> bool:
         """Return whether there is evidence for a project's path that needs no search. Raises StoreError."""
         return (
-            self._privacy.is_assumed_public(path)
+            self._privacy.is_known_public(path)
             or is_on_public_host(path)
             or self._store.file_rows.has_proven_mod(path)
         )
 
     def without_evidence(self, paths: set[str], unless: Callable[[str], bool] = lambda _path: False) -> set[str]:
         """Return those of a project's `paths` that are not known to be public. Blocks. Raises StoreError."""
-        candidates = {path for path in paths if not self._privacy.is_assumed_public(path) and not unless(path)}
+        candidates = {path for path in paths if not self._privacy.is_known_public(path) and not unless(path)}
         to_search = {path for path in candidates if not self.is_obvious(path)}
         unknown = self._unrecorded(to_search) if to_search else set()
-        self._privacy.assume_public(candidates - unknown)
+        self._privacy.evidence.record_public(candidates - unknown)
         return unknown
 
     def _unrecorded(self, paths: set[str]) -> set[str]:

@@ -44,7 +44,7 @@ class Calendar:
         for module in modules:
             self.world.publish(module)
         if modules:
-            self.node.node.commands.privacy.assume_public(module.path for module in modules)  # as a download would
+            self.node.node.commands.privacy.evidence.record_confirmed([module.path for module in modules])
             await add_project(self.world, self.node, *modules, action="use")
         for module in modules:
             await wait_kept(self.node, module)

@@ -110,7 +110,7 @@ async def test_branch_that_may_call_a_new_module_private_is_skipped(course, owne
     await course.sh(f"{COMMIT} && git checkout -q main")
     _, omitted = await course.get()
     assert any("example.com/db" in path for path in course.sandbox.upstream.requests[course.earlier :]) != is_skipped
-    assert ["example.com/db may be private" in reason for reason in omitted.values()] == [True] * is_skipped
+    assert ["example.com/db is possibly private" in reason for reason in omitted.values()] == [True] * is_skipped
 
 
 async def test_branch_with_a_known_public_module_of_a_mentioned_owner_is_covered(course):

@@ -144,7 +144,10 @@ class FactFinder:
         cloned = set(filter(self._is_cloned, unknown))
         cloned_owners = self._copies.cloned_owners | set(map(owner_of, cloned)) if unknown else set()
         facts = {path: self._facts_of(path, path in cloned, cloned_owners) for path in unknown}
-        suspects = (path for path in unknown - accounted_for if not facts[path].is_from_public_proxy)
+        unsettled = (path for path in unknown if facts[path].owner_is_related or facts[path].is_search_incomplete)
+        owners = set(map(owner_of, unsettled))  # For other owners, the costly fact below decides nothing.
+        others = (path for path in unknown - accounted_for if not facts[path].is_from_public_proxy)
+        suspects = (path for path in others if owner_of(path) in owners)
         bypassing_owners = {owner_of(path) for path in suspects if self.has_bypassed_node(path)}
         for path in unknown:
             facts[path] = replace(facts[path], owner_bypassed_node=owner_of(path) in bypassing_owners)
@@ -154,6 +157,8 @@ class FactFinder:
         """Return whether a path has come to this machine without the node."""
         if any(version.zip for version in self._store.versions(path)):
             return not self._privacy.may_prefetch(path)  # Otherwise it has passed an earlier review.
+        if self._privacy.evidence.is_confirmed(path):
+            return False
         return self._copies.has(path) or any(usage.is_vendored for usage in self._usages[path])
 
     def _facts_of(self, path: str, is_cloned: bool, cloned_owners: set[str]) -> PathFacts:
@@ -174,6 +179,7 @@ class FactFinder:
             owner_is_related=is_related or any(owner in usage.owners for usage in usages),
             is_vendored=best.is_vendored,
             user_ran_add=any(usage.user_ran_add for usage in searched),
+            was_confirmed=self._privacy.evidence.is_confirmed(path),
             user_ran_get=any(usage.user_ran_get for usage in searched),
             was_listed_during_download=any(path in usage.listed_during_download for usage in searched),
         )

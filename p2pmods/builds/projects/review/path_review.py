@@ -2,8 +2,8 @@
 
 A background download sends the module's path to a proxy, the checksum database and peers, which must never happen to
 a private path. But a build with a warm cache or with `vendor/` works without GOPRIVATE, so the node may never see a
-project's real patterns. The node therefore *withholds* a doubtful path: it does not request it on its own. The price
-is that a withheld public module may be missing in an outage. The user's own commands are never affected.
+project's real patterns. The node therefore *withholds* a possibly private path: it does not request it on its own.
+The price is that such a module may be public, and missing in an outage. The user's own commands are never affected.
 
 The *owner* of a path is its account on a host such as github.com (`github.com/acme`), and otherwise its domain
 (`corp.example` for `git.corp.example/lib`). `path_facts.py` gathers the facts, and `reviewer.py` acts on them.
@@ -20,20 +20,21 @@ from typing import NamedTuple
 class PathFacts:
     """What this machine shows about one module path, and about the projects that need it."""
 
-    # The checksum database has a record of it, or of a go.mod that requires it. Or a command has downloaded it
-    # through the node, or its host has only public modules, as golang.org does. A line in go.sum is no evidence.
+    # The checksum database has a record of it, or of a go.mod that requires it. Or Go's public proxy has served
+    # it, or its host has only public modules, as golang.org does. A line in go.sum is no evidence.
     is_known_public: bool = False
     # `go` has cloned it with Git on this machine, even if the clone is gone now.
     is_cloned: bool = False
-    # Go's module cache has its go.mod, and evidently from Go's public proxy. No other proxy is configured, and Git
-    # would have left a clone: the cache still has that of a module that the project needs and GOPRIVATE matches.
+    # Go's module cache has its go.mod, but no clone of it, and Go's public proxy is the only proxy. This counts only
+    # if the cache has a clone of one of the project's private modules, which shows that clones have not been deleted.
     is_from_public_proxy: bool = False
     # The project needs a module of the same owner that GOPRIVATE matches, and that `go` has cloned.
     owner_has_private_clone: bool = False
 
-    # Its owner appears in a file that contains GOPRIVATE, GONOPROXY or GONOSUMDB, in the working tree or in a commit.
+    # A value of GOPRIVATE, GONOPROXY or GONOSUMDB in a file of the working tree or of a commit names it or its owner.
+    # For a value that is computed or as broad as `*`, every owner in that file or Markdown section counts.
     owner_is_mentioned: bool = False
-    # The search for such files has not run since the project began to need the path.
+    # The search for such values, which follows each change of go.sum, has not run since the path was added.
     is_search_pending: bool = False
     # The search has run, but has missed some files, because they are too many, unreadable or not in a partial clone.
     is_search_incomplete: bool = False
@@ -49,6 +50,9 @@ class PathFacts:
 
     # The user has run `p2pmods projects add` in the project's repository, at any time.
     user_ran_add: bool = False
+    # A command without a pattern for this path has received it, or it was in the go.sum when the user ran
+    # `p2pmods get .`, or row 10 matched at an earlier download. The node forgets all three at a restart.
+    was_confirmed: bool = False
     # The user has run `p2pmods get .` there, at any time.
     user_ran_get: bool = False
     # A `go` command has downloaded some other module through the node, while the go.sum in its working tree listed
@@ -94,7 +98,7 @@ def decide(path: PathFacts) -> Verdict:  # It has one branch for each row.
     | 4   | Its owner is mentioned beside GOPRIVATE.                       | withhold | SCRIPT    |
     | 5   | The search for mentions is pending.                            | withhold | UNREAD    |
     | 6   | It came from the public proxy.                                 | send     | PUBLIC    |
-    | 7   | The user ran `projects add`.                                   | send     | CONFIRMED |
+    | 7   | The user ran `projects add`, or the path was confirmed.        | send     | CONFIRMED |
     | 8   | It is vendored, and the user has not run `get .`.              | withhold | VENDORED  |
     | 9   | Its owner is not related, and the search was complete.         | send     | NO_DOUBT  |
     | 10  | The user ran `get .`, or the path was listed during a          |          |           |
@@ -122,7 +126,7 @@ def decide(path: PathFacts) -> Verdict:  # It has one branch for each row.
         return _withhold(Reason.UNREAD)
     if path.is_from_public_proxy:
         return _send(Reason.PUBLIC)
-    if path.user_ran_add:
+    if path.user_ran_add or path.was_confirmed:
         return _send(Reason.CONFIRMED)
     if path.is_vendored and not path.user_ran_get:
         return _withhold(Reason.VENDORED)

@@ -6,6 +6,7 @@ import threading
 from collections import defaultdict
 from contextlib import suppress
 from dataclasses import replace
+from itertools import filterfalse
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -46,6 +47,7 @@ class PathReviewer:
         self, projects: Projects, privacy: Privacy, public: PublicPaths, store: Store, default_cache: Path | None
     ) -> None:
         self._reasons: Mapping[str, Reason] = {}  # of the withheld paths, as of the last review
+        self._cleared: set[str] = set()  # the other paths of that review
         self._usages: Sequence[Usage] = ()  # likewise
         self._without_proxy: frozenset[str] = frozenset()
         self._projects = projects
@@ -65,7 +67,8 @@ class PathReviewer:
             if state != self._reviewed:
                 self._review_projects()
                 self._reviewed = state
-            self._privacy.withhold(self._unknown(set(others)))
+            unconfirmed = {path for path in others if not self._privacy.evidence.is_confirmed(path)}
+            self._privacy.withhold(self._unknown(unconfirmed - self._cleared))
 
     def _review_projects(self) -> None:
         active = self._projects.all()
@@ -83,7 +86,8 @@ class PathReviewer:
         self._usages = usages
         self._reasons = {path: verdicts[path].reason for path in _withheld(verdicts)}
         self._privacy.withhold_firmly(_with_reason(Reason.CLONED, verdicts))
-        self._privacy.assume_public(verdicts.keys() - self._reasons.keys())
+        self._cleared = verdicts.keys() - self._reasons.keys()
+        self._privacy.withheld.release(self._cleared)
         self._privacy.withhold(self._reasons)
 
     def review_routes(self, missing: Iterable[str]) -> None:
@@ -191,16 +195,20 @@ class PathReviewer:
         named, others = self._split((module.path for module, _ in project.sums.modules), private)
         paths = {path for path in others if not self._public.is_obvious(path)}
         verdicts: Mapping[str, Verdict] = {}
+        requested = set[str]()
         lacks_pattern = False
         if paths:
             usage = self._usage_of(project.files, known, Usage(paths=paths, private=private, named=named))
             copies = self._copies([known] if known else [])
-            requested = _uncached_requirements(project, copies) if usage.is_vendored and intent.reads_all else set()
+            if usage.is_vendored and intent.reads_all:
+                requested = _uncached_requirements(project, copies)
             verdicts, lacks_pattern = self._review_command(usage, requested, copies, has_downloaded=has_downloaded)
         self._privacy.withhold(self._unknown(_withheld(verdicts)))
         if not has_downloaded:
             return
-        self._privacy.assume_public(verdicts.keys() - _withheld(verdicts))
+        cleared = verdicts.keys() - _withheld(verdicts)
+        self._privacy.withheld.release(cleared)
+        self._privacy.evidence.record_confirmed(_with_reason(Reason.CONFIRMED, verdicts) | (cleared & requested))
         if known is not None and not lacks_pattern:
             self._confirm(known, private, private, paths=_with_reason(Reason.CONFIRMED, verdicts))
 
@@ -302,7 +310,7 @@ class PathReviewer:
             copies = self._copies([known])
             unknown = self._unknown({path for path in paths if not any(lists.hides(path) for lists in private)})
             self._privacy.withhold_firmly(set(filter(copies.is_cloned, unknown)))
-            self._privacy.assume_public({path for path in unknown if not self._privacy.is_firmly_withheld(path)})
+            self._privacy.evidence.record_confirmed(set(filterfalse(self._privacy.is_firmly_withheld, unknown)))
             extends_upstream = UPSTREAM in self._privacy.project_proxies(known.settings.private)
             if self._privacy.is_exported(goproxy) and not extends_upstream:  # It replaces its earlier value.
                 private = self._privacy.with_lasting_order(private)
@@ -330,7 +338,7 @@ class PathReviewer:
     def _keep_direct_unchecked(self, paths: set[str]) -> None:
         """Require evidence for the lookup of a path that only GONOPROXY matches. A Makefile may add GONOSUMDB."""
         privacy = self._privacy
-        named = (path for path in paths if not privacy.is_assumed_public(path))
+        named = (path for path in paths if not privacy.is_known_public(path))
         direct = {path for path in named if privacy.may_ask_sumdb(path) and not privacy.may_ask_proxy(path)}
         privacy.remember_unchecked(self._public.without_evidence(direct))
 

@@ -149,6 +149,8 @@ def format_why(report: WhyReport) -> list[str]:
     """Format each file with its source, hashes and evidence, then pinned and rejected files, blocks and alarms."""
     name = f"{printable(report['module'])}@{printable(report['version'])}"
     lines = [name]
+    if cause := report.get("withheld"):
+        lines.append(f"The node does not prefetch this module: {printable(cause)}.")
     advice = []
     vanished = report.get("vanished")
     if vanished is not None:

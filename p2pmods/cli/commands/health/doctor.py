@@ -83,7 +83,7 @@ _LABELS: Final = {
     "port": "Proxy port",
     **{name: name for name in ("GOPROXY", "GOFLAGS", *GO_NAMES)},
     "private": "Private modules",
-    "withheld": "Withheld modules",
+    "withheld": "Possibly private",
     "git": "Git host",
     "programs": "Open programs",
     "commands": "Go commands",

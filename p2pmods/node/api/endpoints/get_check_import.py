@@ -62,9 +62,9 @@ async def _fetch(node: NodeServices, request: ControlRequest) -> Response:
     """Bring the files into the cache, and stream one line of JSON for each."""
     session, cached, remaining = await _count_cached(node, request.body)
     wanted = dict.fromkeys(key for _, key in remaining if key is not None)
-    if not session.is_offline:
-        node.privacy.assume_public(key.module.path for key in (*cached, *wanted))
-    lines = node.bulk_fetch(Access(replace(session, prefetch_plan=None), strict=True), wanted, cached)
+    access = Access(replace(session, prefetch_plan=None), strict=True)
+    node.privacy.evidence.record_confirmed({key.module.path for key in cached if access.downloads_as_public(key)})
+    lines = node.bulk_fetch(access, wanted, cached)
     return Response(200, [("Content-Type", "application/jsonl"), NO_STORE], lines)
 
 

@@ -525,7 +525,7 @@ function drawSummary() {
     bytes && `${size(bytes)} of downloads${details}`,
     builds?.today.packages && `compiling ${count(builds.today.packages, "package")}`,
   );
-  const verified = `all public modules verified${status.projects?.withheld ? ", except any that are withheld" : ""}`;
+  const verified = `all public modules verified${status.projects?.withheld ? ", except possibly private ones" : ""}`;
   if (sumdb.state === "off") rows.push(["Checksums", "disabled"]);
   else if (sumdb.state === "frozen")
     rows.push(["Checksums", `${sumdb.name} is frozen because it signed conflicting trees`]);
