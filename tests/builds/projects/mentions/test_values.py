@@ -201,6 +201,16 @@ def test_lone_word_counts_only_for_a_computed_value(line, paths):
     assert withheld(f"ORG = acme\n\n{line}\n") == paths
 
 
+@pytest.mark.parametrize(
+    "line", ["GOPRIVATE := $(shell go env GOPRIVATE)", "export GOPRIVATE", "ARG GOPRIVATE\nENV GOPRIVATE=$GOPRIVATE"]
+)
+def test_file_that_only_passes_the_value_on_counts(line):
+    """The value may be in a shell that the node has not seen, and a private tool looks like a public one."""
+    text = f"{line}\n\nTOOL_PKG := {ACME}/cmd/tool\n"
+    assert (withheld(text), suggested(text)) == ({ACME}, set())
+    assert withheld(f"{text}GOPRIVATE += ,*.corp.example\n") == {CORP}
+
+
 def test_link_to_gos_documentation_mentions_no_owner():
     text = "Set GOPRIVATE; see https://github.com/golang/go/wiki/Modules."
     assert mentions_in("README.md", text).patterns_for(["github.com/golang/mock"]) == set()
