@@ -48,7 +48,7 @@ async def is_public(pair, parts, nursery):
     pair.world.publish(TWIN)
     await pair.ann.node.sumdb.latest()
     pair.eve.links.on(AskRecordByPrefix, pair.eve._recorded(AskRecordByPrefix, replying(NotHeld())))
-    lookups = BlindLookups(parts.sumdb, parts.peer_sumdb, nursery)
+    lookups = BlindLookups(parts.sumdb, parts.peer_sumdb, pair.ann.node.commands.privacy, nursery)
 
     async def ask(module, handler):
         pair.eve.handlers[AskRecordByPrefix] = handler
@@ -98,7 +98,8 @@ async def test_useless_response_ends_the_lookup(pair, is_public, monkeypatch):
 
 
 async def test_older_peer_is_neither_banned_nor_reported_as_outdated(pair, parts, nursery):
-    assert not await BlindLookups(parts.sumdb, parts.peer_sumdb, nursery).is_public(pair.mesh, WIDGET.path)
+    lookups = BlindLookups(parts.sumdb, parts.peer_sumdb, pair.ann.node.commands.privacy, nursery)
+    assert not await lookups.is_public(pair.mesh, WIDGET.path)
     assert pair.mesh.links.outdated[pair.eve.node_id] >= {AskRecordByPrefix}
     assert not is_banned(pair)
     pair.mesh.links.outdated[pair.eve.node_id] = {AskRecordByPrefix}  # Eve refuses other requests too.

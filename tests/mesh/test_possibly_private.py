@@ -6,13 +6,15 @@ import pytest
 
 from p2pmods.config.settings.go_upstream import UpstreamChooser
 from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.proxy.fetch.limits import SearchLimits
+from p2pmods.proxy.fetch.peers.blind_lookup import BlindLookupServer
 from tests.builds.projects.samples import add_project, write_files
 from tests.go_commands import go, project
 from tests.mesh.public_swarm import replace_public_swarm
 from tests.sessions import fetch_as_get
 from tests.world import wait_offered, wait_until_connected
 
-pytestmark = [pytest.mark.slow, pytest.mark.go]
+pytestmark = [pytest.mark.slow, pytest.mark.go, pytest.mark.limits(search=SearchLimits(peer_download_wait=0.1))]
 
 OWNED = ModuleVersion("example.com/lib", "v1.0.0")  # The projects are called example.com/main.
 CORP = ModuleVersion("corp.example/lib", "v1.0.0")
@@ -23,8 +25,9 @@ REMOTE = {".git/objects/.keep": "", ".git/config": '[remote "origin"]\n\turl = g
 
 @pytest.fixture
 def start_fay(world, cluster, monkeypatch):
-    """Starts a node without an upstream, beside a peer that has all the modules."""
+    """Starts a node without an upstream, beside a peer that has all the modules but answers no blind lookup."""
     replace_public_swarm(monkeypatch)
+    monkeypatch.setattr(BlindLookupServer, "serve", lambda _self, _mesh: None)
 
     async def start(*, is_public=True, upstream="off"):
         swarm = {"swarm": "public"} if is_public else {}

@@ -198,7 +198,7 @@ def _build_peers(
         fetcher=fetcher,
         private_modules=private_modules,
         metadata_cache=metadata_cache,
-        blind_lookups=BlindLookups(sumdb.client, sumdb.for_peers, context.background),
+        blind_lookups=BlindLookups(sumdb.client, sumdb.for_peers, core.privacy, context.background),
     )
 
 

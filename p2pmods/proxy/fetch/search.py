@@ -12,6 +12,7 @@ when the previous one has failed, has nothing to offer or has used up its head s
 3. Any other module uses `default_sources`: the version's home, so that the LAN downloads each file only once, then
    the optional sources, then the upstream, then any peer that has the file. (A home is a node that indexes the
    version.) A home that lacks a metadata file downloads it, so for those the optional sources come before the home.
+   A possibly private path skips the public swarm, until the upstream fails and `blind_lookup` shows it to be public.
 
 Peers get a head start, not a monopoly: if they keep clients waiting, `teammates` and `home` run the two sources
 that follow them in parallel (see `peers/head_start.py`). If those fail, a slow peer goes on sending, and a rival
@@ -30,6 +31,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 from contextlib import nullcontext
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.concurrency.race import Attempt, race_outcomes
@@ -101,6 +103,7 @@ def default_sources(search: Search) -> SourceTable:
     yield _source(search.swarm.home, is_fail_fast=True, head_start=home_head_start)
     yield _source(search.optional.file, head_start=home_head_start)
     yield _source(search.upstream.file, is_fail_fast=True, head_start=head_start)
+    yield _source(search.blind_lookup, is_fail_fast=True, head_start=head_start)
     yield _source(search.swarm.providers, is_fail_fast=True)
     yield _source(search.swarm.neighbors)
     yield _source(search.swarm.seeds, is_fail_fast=True)
@@ -111,12 +114,22 @@ def default_sources(search: Search) -> SourceTable:
 def slow_default_sources(search: Search) -> SourceTable:
     yield _source(search.swarm.home)
     yield _source(search.upstream.file, head_start=search.sources.limits.upstream_head_start)
+    yield _source(search.blind_lookup, head_start=search.sources.limits.upstream_head_start)
     yield _source(search.swarm.providers)
 
 
 def last_sources(search: Search) -> SourceTable:
     if not search.is_rival:  # It is repeated anyway.
+        yield _source(partial(search.blind_lookup, is_last_chance=True), is_fail_fast=True)
         yield _source(search.swarm.peer_download)
+
+
+def revealed_sources(search: Search) -> SourceTable:
+    """Yield the sources that the search has skipped, because it did not know that the path is public."""
+    if search.request.key.kind is FileKind.ZIP:
+        yield _source(search.swarm.home)
+    yield _source(search.swarm.providers)
+    yield _source(search.swarm.neighbors)
 
 
 def _source(
@@ -194,6 +207,22 @@ class Search:
             self.upstream.allow_again()
             outcome = await race_outcomes(slow, SourceError) or outcome
         return outcome
+
+    async def blind_lookup(self, *, is_last_chance: bool = False) -> SourceOutcome:
+        """Get a possibly private module from the public swarm, if a peer proves that it is public."""
+        if not (self.swarm.is_suspected() and await self._needs_other_source()):
+            return None
+        is_public = await (self.swarm.ends_suspicion_soon() if is_last_chance else self.swarm.ends_suspicion())
+        return await race_outcomes(revealed_sources(self), SourceError) if is_public else None
+
+    async def _needs_other_source(self) -> bool:
+        """Return whether a client is waiting for a file that the upstream has failed to deliver, or is slow with."""
+        kind = self.request.key.kind
+        may_not_exist = self.upstream.is_not_found and self.request.h1 is None
+        is_zip_arriving = kind is FileKind.ZIP and self.upstream.error is None
+        if not has_waiting_client() or may_not_exist or is_zip_arriving:
+            return False
+        return not (kind is FileKind.INFO and await self.can_synthesize(FailureVerdict.UNAVAILABLE))
 
     def _is_upstream_failing(self) -> bool:
         upstream = self.sources.upstream

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from p2pmods.go.gomod.module import FileKey
+    from p2pmods.mesh.mesh import Mesh
     from p2pmods.proxy.fetch.attempts.optional import OptionalAttempts
     from p2pmods.proxy.fetch.attempts.upstream import UpstreamAttempts
     from p2pmods.proxy.fetch.peers.client import PeerFetcher
@@ -54,6 +55,7 @@ class SwarmAttempts:
     optional: OptionalAttempts
     upstream: UpstreamAttempts
     _has_asked_neighbors: bool = False
+    _was_suspected: bool = False  # whether a suspicion has kept the public swarm out of an earlier attempt
 
     # Requests through the directory
 
@@ -72,6 +74,7 @@ class SwarmAttempts:
         if is_info_in_outage or sources.peers is None:
             return None
         await sources.peers.fetcher.wait_warmed_up()
+        self._note_suspicion()
         if (peers := self._directory_peers()) is None:
             return None
         contest = self._new_contest(peers)
@@ -202,6 +205,48 @@ class SwarmAttempts:
         )
         return await _from_peers(chain.run(meshes))
 
+    # Requests that name no module
+
+    def is_suspected(self) -> bool:
+        """Return whether only a suspicion keeps the path from the public swarm, or has done so in this search."""
+        return self._note_suspicion() is not None or self._was_suspected
+
+    async def ends_suspicion(self) -> bool:
+        """Return whether a path that this search has kept from the public swarm turns out to be public."""
+        peers, mesh = self.sources.peers, self._note_suspicion()
+        assert peers is not None
+        # Without a mesh, another search has ended the suspicion meanwhile.
+        if mesh is not None and not await peers.blind_lookups.is_public(mesh, self.key.module.path):
+            return False
+        self._was_suspected = self._has_asked_neighbors = False
+        return True
+
+    async def ends_suspicion_soon(self) -> bool:
+        """Repeat `ends_suspicion` within the limits of `peer_download`, because a peer may still be downloading."""
+        limits, started = self.sources.limits, trio.current_time()
+        error = self.upstream.error
+        is_outage = isinstance(error, Unavailable) and not isinstance(error, Postponed)
+        is_needed = self.h1 is not None and self.key.kind is not FileKind.INFO
+        has_just_waited = started < self.sources.last_wait_timeout + limits.outage_duration
+        if not (is_outage and is_needed) or has_just_waited:
+            return False
+        while trio.current_time() < started + limits.peer_download_wait:
+            await trio.sleep(limits.peer_download_wait / 4)
+            if await self.ends_suspicion():
+                return True
+        self.sources.last_wait_timeout = trio.current_time()
+        return False
+
+    def _note_suspicion(self) -> Mesh | None:
+        """Return the public swarm's mesh if it has peers, and only a suspicion keeps the path from them."""
+        if (peers := self.sources.peers) is None:
+            return None
+        mesh = next((mesh for mesh in peers.fetcher.meshes() if mesh.policy.is_public), None)
+        if mesh is None or mesh.lookups.is_alone or not peers.blind_lookups.is_only_suspected(self.key.module.path):
+            return None
+        self._was_suspected = True
+        return mesh
+
     # Requests by hash
 
     async def neighbors_during_outage(self) -> SourceOutcome:
@@ -220,6 +265,7 @@ class SwarmAttempts:
         if self._has_asked_neighbors:
             return None
         self._has_asked_neighbors = True
+        self._note_suspicion()
         if not await sources.peers.fetcher.may_ask_by_hash(key.module.path):
             return None
         if key.kind is FileKind.INFO:

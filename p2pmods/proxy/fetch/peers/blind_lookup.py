@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from p2pmods.base.concurrency.supervision import Tasks
+    from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.proxy.ingest.peer_sumdb import PeerSumdbClient
@@ -52,14 +53,19 @@ MAX_VERSIONS_TRIED: Final = 4  # of one path, to find a version whose record is 
 class BlindLookups:
     """Asks peers for the records that have a path's prefix. `peer_sumdb` keeps those out of the node's files."""
 
-    def __init__(self, sumdb: SumdbClient, peer_sumdb: PeerSumdbClient, nursery: Tasks) -> None:
+    def __init__(self, sumdb: SumdbClient, peer_sumdb: PeerSumdbClient, privacy: Privacy, nursery: Tasks) -> None:
+        self._privacy = privacy
         self._sumdb = sumdb
         self._peer_sumdb = peer_sumdb
         self._singleflight: Singleflight[bool] = Singleflight(nursery, ())
         self._last_helpful = ""  # This peer probably has the project's other modules too.
 
+    def is_only_suspected(self, path: str) -> bool:
+        """Return whether only a suspicion keeps `path` from the public swarm."""
+        return not self._privacy.may_tell_public_swarm(path) and self._privacy.may_tell_peers(path)
+
     async def is_public(self, mesh: Mesh, path: str) -> bool:
-        """Return whether a peer has proved that the checksum database lists a version of `path`."""
+        """Return whether a peer has proved that the checksum database lists `path`, which ends its suspicion."""
         return await self._singleflight.get(path, partial(self._ask_peers, mesh, path))
 
     async def _ask_peers(self, mesh: Mesh, path: str) -> bool:
@@ -69,6 +75,7 @@ class BlindLookups:
                 self._last_helpful = await race(attempts, recoverable=(PeerError, SourceError, SumdbError))
             except (NoResult, PeerError, SourceError, SumdbError):
                 return False
+            self._privacy.record_verified(path)
             return True
         return False
 
