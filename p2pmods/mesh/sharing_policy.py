@@ -109,7 +109,7 @@ class SharingPolicy:
         self.database = database
         self.is_team_module = is_team_module
         self._hides_projects = hides_projects
-        self._may_tell = privacy.may_tell_public_swarm if is_public else privacy.may_tell_peers
+        self._privacy = privacy
         self.access = access
         # this machine's VPN addresses, over which nothing is uploaded; always empty in a team
         self.vpn_addresses: frozenset[str] = frozenset()
@@ -161,6 +161,9 @@ class SharingPolicy:
         A home requests missing files from its own upstream, and it may not know which paths are private.
         """
         return self._may_tell(path)
+
+    def _may_tell(self, path: str) -> bool:
+        return self._privacy.may_tell_public_swarm(path) if self.is_public else self._privacy.may_tell_peers(path)
 
     async def may_tell_seeds(self) -> bool:
         """Return whether the swarm's seeds may be asked to copy whatever this node downloads."""

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import pytest
 
+from p2pmods.config.privacy.suspected_paths import GoSumState
 from p2pmods.config.settings.go_upstream import UpstreamChooser
-from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.config.values.private_lists import lists_from_go_env
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.proxy.fetch.peers.blind_lookup import BlindLookupServer
+from p2pmods.proxy.fetch.request import FetchRequest
 from tests.builds.projects.samples import add_project, write_files
 from tests.go_commands import go, project
 from tests.mesh.public_swarm import replace_public_swarm
@@ -113,3 +116,83 @@ async def test_confirmation_and_restart_keep_a_private_path_from_the_public_swar
             assert privacy.may_tell_peers(module.path)
         await cluster.stop(fay)
         fay = await cluster.start("fay", replicate="off")
+
+
+async def test_withheld_path_stays_out_for_a_client_that_the_node_cannot_inspect(start_fay):
+    fay = await start_fay()
+    fay.node.commands.privacy.withhold([CORP.path])
+    assert (await fay.file(CORP, "mod")).status_code != 200
+    assert (await fay.file(OPEN, "mod")).status_code == 200
+
+
+async def test_formerly_private_path_stays_out_until_it_is_verified(cluster):
+    privacy = (await cluster.start("fay")).node.commands.privacy
+    privacy.remember([lists_from_go_env({"GOPRIVATE": "corp.example"})])
+    privacy.record_request(CORP.path)
+    assert (privacy.may_tell_peers(CORP.path), privacy.may_tell_public_swarm(CORP.path)) == (True, False)
+    privacy.record_verified(CORP.path)
+    assert privacy.may_tell_public_swarm(CORP.path)
+
+
+async def test_every_path_stays_out_until_the_commands_project_is_read(cluster):
+    privacy = (await cluster.start("fay")).node.commands.privacy
+    for go_sum in GoSumState:
+        with privacy.serving(OPEN.path, (), go_sum=go_sum):
+            assert privacy.may_tell_public_swarm(OPEN.path) == (go_sum is not GoSumState.UNREAD)
+
+
+@pytest.mark.parametrize("is_default", [True, False])
+async def test_prefetch_is_exempt_only_for_a_user_of_the_public_proxy(cluster, monkeypatch, is_default):
+    monkeypatch.setattr(UpstreamChooser, "is_default", lambda _self, _step: is_default)
+    privacy = (await cluster.start("fay")).node.commands.privacy
+    privacy.suspected.add([OWNED.path])
+    assert not privacy.may_tell_public_swarm(OWNED.path)
+    with privacy.serving(OPEN.path, ()), privacy.prefetching(OWNED.path):
+        assert privacy.may_tell_public_swarm(OWNED.path) == is_default
+
+
+async def requests_for_suspected_zip(world, node, module):
+    """Download the zip, and return the kinds of requests that the upstream has seen for it, in order."""
+    node.node.commands.privacy.suspected.add([module.path])
+    before = len(world.upstream.requests)
+    await node.node.fetcher.get(FetchRequest(FileKey(module, FileKind.ZIP)))  # A client would also cause prefetches.
+    paths = [path for path in world.upstream.requests[before:] if module.path in path]
+    return ["lookup" if "/lookup/" in path else path.rpartition(".")[2] for path in paths]
+
+
+patient = pytest.mark.limits(search=SearchLimits(early_lookup_timeout=60))
+
+
+@patient
+async def test_zip_comes_from_the_public_swarm_once_the_proxy_has_served_its_go_mod(world, start_fay):
+    fay = await start_fay(upstream=world.upstream.url)
+    assert await requests_for_suspected_zip(world, fay, OWNED) == ["mod", "lookup"]
+
+
+@patient
+async def test_only_the_first_private_zip_waits_for_a_lookup(world, start_fay):
+    fay = await start_fay(upstream=world.upstream.url)
+    first, second = (world.publish(ModuleVersion(f"corp.example/{name}", "v1.0.0"), recorded=False) for name in "ab")
+    assert (await requests_for_suspected_zip(world, fay, first))[:2] == ["mod", "lookup"]
+    assert "mod" not in await requests_for_suspected_zip(world, fay, second)
+    assert not fay.node.commands.privacy.may_tell_public_swarm(first.path)
+
+
+@patient
+async def test_zip_comes_from_the_proxy_if_that_lacks_its_go_mod(world, start_fay):
+    fay = await start_fay(upstream=world.upstream.url)
+    del world.upstream.files[f"/{OWNED.path}/@v/{OWNED.version}.mod"]
+    assert "zip" in await requests_for_suspected_zip(world, fay, OWNED)
+
+
+async def test_zip_does_not_wait_without_public_peers(world, cluster, start_fay):
+    teammate = await start_fay(is_public=False, upstream=world.upstream.url)
+    alone = await cluster.start("alone", swarm="public")
+    for node in teammate, alone:
+        assert "mod" not in await requests_for_suspected_zip(world, node, OWNED)
+
+
+async def test_zip_starts_no_lookup_that_is_forbidden(world, start_fay):
+    fay = await start_fay(upstream=world.upstream.url)
+    fay.node.commands.privacy.remember_unchecked([OWNED.path])
+    assert await requests_for_suspected_zip(world, fay, OWNED) == ["zip"]

@@ -37,6 +37,7 @@ from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.config.policy.marks import UPSTREAM_STATES, VersionRefused
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.proxy.fetch.attempts.early_lookup import discard
 from p2pmods.proxy.fetch.peers.by_hash import download_by_hash
 from p2pmods.proxy.fetch.request import FetchRequest
 from p2pmods.proxy.fetch.search import Search, local_sources
@@ -341,7 +342,7 @@ class Fetcher:
             first = replace(request, privacy=request.privacy._replace(proxies=earlier))
             with first.applied(), fail_fast(), suppress(SourceError):
                 try:
-                    await self._upstream.fetch_file(FileKey(module, FileKind.MOD), BytesSink(), _discard)
+                    await self._upstream.fetch_file(FileKey(module, FileKind.MOD), BytesSink(), discard)
                 except NotFound:
                     return self._skipping(len(earlier), request)
         return request
@@ -391,7 +392,3 @@ def _deserves_own_attempt(outcome: Outcome, *, joined_prefetch: bool, joined_sea
         return False
     met_outage = any(isinstance(error, Unreachable) for error in outcome.tried)
     return has_waiting_client() and (joined_prefetch or (joined_search and met_outage))
-
-
-async def _discard(_source: object) -> None:
-    """Accept a download that was only meant to show whether a source has the file."""

@@ -29,7 +29,9 @@ class SearchLimits:
     # How long to wait for a peer to start downloading a zip that this node's upstream failed to deliver. A failing
     # build fails this much later.
     peer_download_wait: float = 5.0
-    outage_duration: float = 30.0  # How long later searches skip that wait after it has timed out.
+    # How long a zip waits for the go.mod and the lookup that let its path go to the public swarm.
+    early_lookup_timeout: float = 2.0
+    outage_duration: float = 30.0  # How long later searches skip one of these two waits after it has failed.
     # The timeout for verifying a zip that was downloaded under a lease. An unverified zip is not advertised.
     lease_proof_timeout: float = 20.0
     # The timeout for checking a version list from peers against checksum records or manifests.

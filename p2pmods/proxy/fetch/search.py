@@ -40,6 +40,7 @@ from p2pmods.base.concurrency.waiting_clients import has_waiting_client
 from p2pmods.base.errors import FailureVerdict, SourceError
 from p2pmods.go.gomod.module import FileKind
 from p2pmods.mesh.transfer.slow_sources import SlowSources
+from p2pmods.proxy.fetch.attempts.early_lookup import EarlyLookup
 from p2pmods.proxy.fetch.attempts.local import LocalAttempts
 from p2pmods.proxy.fetch.attempts.optional import OptionalAttempts
 from p2pmods.proxy.fetch.attempts.shared import SharedSearch
@@ -90,7 +91,7 @@ def default_sources(search: Search) -> SourceTable:
     """Yield the sources of a module that no team shares.
 
     A node with peers usually gets a zip from `home`, which also downloads it from an optional source or the upstream
-    if the home grants the lease. The three sources before it are only for metadata.
+    if the home grants the lease. Before it come three sources of metadata, and a lookup that only some zips need.
     """
     head_start = search.sources.limits.upstream_head_start
     home_head_start = math.inf if search.request.key.kind is FileKind.ZIP else head_start  # A claim has a deadline.
@@ -100,6 +101,7 @@ def default_sources(search: Search) -> SourceTable:
     yield _source(search.local.metadata_cache, is_fail_fast=True, head_start=head_start)
     yield _source(search.swarm.early_providers)
     yield _source(search.optional.metadata)
+    yield _source(search.early_lookup.verify_path, is_fail_fast=True)
     yield _source(search.swarm.home, is_fail_fast=True, head_start=home_head_start)
     yield _source(search.optional.file, head_start=home_head_start)
     yield _source(search.upstream.file, is_fail_fast=True, head_start=head_start)
@@ -151,6 +153,7 @@ class Search:
         self.sources = sources
         self.request = request
         self.local = LocalAttempts(sources, key, h1)
+        self.early_lookup = EarlyLookup(sources, key)
         self.shared = SharedSearch(sources, request)
         self.upstream = UpstreamAttempts(sources, request, self.shared)
         self.optional = OptionalAttempts(sources, key, h1, self.upstream)

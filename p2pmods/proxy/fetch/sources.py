@@ -75,6 +75,7 @@ class Sources:
     downloads: dict[FileKey, SharedWork[FetchResult | None]] = field(init=False, default_factory=dict)
     # When a wait for a peer's download last timed out, on the trio clock.
     last_wait_timeout: float = field(init=False, default=-math.inf)
+    last_early_lookup_failure: float = field(init=False, default=-math.inf)  # likewise; see `EarlyLookup`
 
     def team_for(self, path: str) -> Mesh | None:
         """Return the mesh of the team that shares the private module `path`, if there is one."""

@@ -182,7 +182,14 @@ class Prover:
 
     def _defers_lookup(self, key: FileKey) -> bool:
         """Return whether a download should leave its lookup to the queue."""
-        return self.is_suspended or self._foreground.is_burst or not self._pacer.has_room or str(key) in self.spared
+        return self._foreground.is_burst or self._must_wait(key)
+
+    def _must_wait(self, key: FileKey) -> bool:
+        return self.is_suspended or not self._pacer.has_room or str(key) in self.spared
+
+    def may_look_up_early(self, key: FileKey) -> bool:
+        """Return whether the record of `key` may be looked up now, if it is worth doing so during a burst."""
+        return self.needs_proof(key) and not self._must_wait(key)
 
     def cached_hashes(self, key: FileKey) -> list[ExpectedHash]:
         """Return the expected hashes of `key` if its proof is cached, without a lookup."""

@@ -6,5 +6,6 @@ each other only through the error that a failed one has recorded.
 - `local.py` and `upstream.py` are all that a node without peers needs.
 - `optional.py` has the interface for further sources, such as a bucket.
 - `swarm.py` asks peers for public modules, and `team.py` asks teammates for private ones.
+- `early_lookup.py` verifies a possibly private path, so that the public swarm may be asked for its zip.
 - `shared.py` lets searches for the same file share one result.
 """
