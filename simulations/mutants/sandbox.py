@@ -49,6 +49,11 @@ class Result(NamedTuple):
     output: str
     runs: list[Run]
 
+    @property
+    def was_cut_short(self) -> bool:
+        """Whether a timeout or a crash has ended pytest."""
+        return self.status == _TIMED_OUT or any(not run.has_passed and not run.seconds for run in self.runs)
+
 
 class Sandbox:
     """A copy of the checkout in the empty directory `work`. Raises SandboxError unless the caller is Linux's root."""

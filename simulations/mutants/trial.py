@@ -23,6 +23,7 @@ _START_TIMEOUT: Final = 60.0  # seconds for pytest to collect the tests
 # A test that waits for something in vain fails after this many seconds, plus a multiple of its usual time.
 _MIN_TEST_TIMEOUT: Final = 6.0
 _MAX_SLOWDOWN: Final = 4
+_PATIENCE: Final = 4  # A busy machine can cause a timeout too, so the second try gets this many times as long.
 
 
 class Verdict(StrEnum):
@@ -64,6 +65,8 @@ class Trial:
             return Outcome(mutant, Verdict.UNREACHED, "no related test runs this line")
         chosen = {run.test: run for run in within_budget(ranked, budget)}
         result = self._run(list(chosen.values()), mutant, "--exitfirst")
+        if result.was_cut_short:
+            result = self._run(list(chosen.values()), mutant, "--exitfirst", patience=_PATIENCE)
         for run in result.runs:
             if not run.has_passed:
                 ending = "fails" if run.seconds else "hangs or crashes"
@@ -78,7 +81,7 @@ class Trial:
     def confirm(self, outcomes: Sequence[Outcome]) -> list[Outcome]:
         """Run the failed tests again without the mutants, in case that they are flaky or the sandbox is damaged."""
         killers = {outcome.killer.test: outcome.killer for outcome in outcomes if outcome.killer}
-        runs = self._run(list(killers.values()), None).runs if killers else []
+        runs = self._run(list(killers.values()), None, patience=_PATIENCE).runs if killers else []
         passed = {run.test for run in runs if run.has_passed}
         return [
             outcome
@@ -87,8 +90,8 @@ class Trial:
             for outcome in outcomes
         ]
 
-    def _run(self, tests: Sequence[Run], mutant: Mutant | None, *options: str) -> Result:
-        timeouts = {run.test: _MIN_TEST_TIMEOUT + _MAX_SLOWDOWN * run.seconds for run in tests}
+    def _run(self, tests: Sequence[Run], mutant: Mutant | None, *options: str, patience: int = 1) -> Result:
+        timeouts = {run.test: patience * (_MIN_TEST_TIMEOUT + _MAX_SLOWDOWN * run.seconds) for run in tests}
         files = sorted({test.partition("::")[0] for test in timeouts})
-        deadline = _START_TIMEOUT + sum(timeouts.values())
+        deadline = patience * _START_TIMEOUT + sum(timeouts.values())
         return self._sandbox.run_tests(["-n0", *options, *files], deadline, mutant=mutant, timeouts=timeouts)

@@ -29,6 +29,16 @@ def test_in_another_process():
     assert answer()
     subprocess.run([sys.executable, "-c", "from p2pmods.answer import answer; assert answer() > 40"], check=True)
 """
+STALLING = """
+import pathlib, threading
+from p2pmods.answer import answer
+
+def test_stalls_once_for_41_and_always_for_40():
+    mark = pathlib.Path.home() / "has-stalled"
+    if answer() == 40 or (answer() == 41 and not mark.exists()):
+        mark.touch()
+        threading.Event().wait()
+"""
 CONFINED = """
 import os, pathlib, socket, pytest
 
@@ -101,6 +111,18 @@ def test_only_a_passing_test_catches_a_mutant(sandbox):
     assert verdicts == [Verdict.CAUGHT, Verdict.SURVIVED, Verdict.UNREACHED, Verdict.CAUGHT]
     (sandbox.checkout / FILE).write_text(mutants[0].source + "# The test now fails without a mutant.\n")
     assert trial.confirm(outcomes)[0].verdict is Verdict.UNCERTAIN
+
+
+@pytest.mark.slow
+@pytest.mark.long
+def test_only_a_repeated_timeout_catches_a_mutant(sandbox, monkeypatch):
+    from simulations.mutants.trial import Trial, Verdict
+
+    monkeypatch.setattr("simulations.mutants.trial._MIN_TEST_TIMEOUT", 2)
+    (sandbox.checkout / "test_answer.py").write_text(STALLING)
+    trial = Trial(sandbox, [FILE], ["test_answer.py"], jobs=1)
+    verdicts = [trial.try_mutant(mutant_of(2, "42", new), budget=60).verdict for new in ("41", "40")]
+    assert verdicts == [Verdict.SURVIVED, Verdict.CAUGHT]
 
 
 @pytest.mark.slow
