@@ -20,9 +20,9 @@ SECRET, OTHER = "corp.example/secret", "other.example/lib"
 SAVED_PROXY, OWN_PROXY = "http://127.0.0.1:1", "http://127.0.0.1:2"
 
 
-def open_privacy(data, *, is_running=False, **options):
+def open_privacy(data, *, is_running=False, flags=None, **options):
     environ = {"GOENV": str(data / "env"), "PATH": "", "P2PMODS_DATA": str(data), "GOPROXY": SAVED_PROXY}
-    config = load_config({}, environ, lambda: {"GOPROXY": SAVED_PROXY})
+    config = load_config(flags or {}, environ, lambda: {"GOPROXY": SAVED_PROXY})
     return Privacy(config, GoSettings(environ), listen=config.listen if is_running else None, **options)
 
 
@@ -183,3 +183,12 @@ def test_loaded_paths_get_a_new_version_with_each_change(tmp_path, text, matchin
         change([SECRET])
         versions.append(paths.version)
     assert versions[0] == versions[1] < versions[2] < versions[3]
+
+
+@pytest.mark.parametrize(("path", "proxy"), [(SECRET, SAVED_PROXY), (OTHER, OWN_PROXY)])
+def test_commands_own_proxy_gets_no_path_that_the_nodes_settings_send_upstream(tmp_path, path, proxy):
+    privacy = open_privacy(tmp_path, flags={"private": "corp.example", "no_proxy": ""})
+    steps = tuple(parse_goproxy(OWN_PROXY))
+    with privacy.serving(path, [PrivateLists(order=ProxyOrder(steps, steps))]):
+        route = privacy.route(path)
+    assert (route.uses_proxies, [step.url for step in route.steps]) == (True, [proxy])

@@ -273,3 +273,16 @@ def test_lists_are_bounded_and_any_bytes_decode():
     for size in range(8, 40):
         cut = evolve(whole, kept=kept[:size])
         assert (kept_prefixes(cut), len(decode_dropped(cut))) == ((bytes(8),), size >= 24)
+
+
+def test_silent_project_releases_its_uncached_files_only_at_first():
+    cached, uncached = FILES[:2]
+
+    def find_cached(needs):
+        return [need for need in needs if need == cached]
+
+    record = update_record(NeedsRecord(), observation_of({OWNERS[0]: (cached, uncached)}, MEMBERS), find_cached)
+    assert record.names == {cached.name, uncached.name}
+    record = update_record(record, observation_of({}, []), find_cached)
+    assert record.names == {cached.name}
+    assert update_record(record, observation_of({}, []), lambda _needs: []).names == {cached.name}

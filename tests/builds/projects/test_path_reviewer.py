@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
@@ -24,7 +25,7 @@ from p2pmods.proxy.ingest.public_paths import PublicPaths
 from p2pmods.store.trust.evidence import Source, SourceKind
 from tests.builds.projects.samples import session_request, write_files
 from tests.store.opening import open_store
-from tests.store.samples import content_of, key, verified
+from tests.store.samples import content_of, key, put, verified
 
 SECRET = ModuleVersion("corp.example/secret", "v1.0.0")
 SIBLING = ModuleVersion("corp.example/sibling", "v1.0.0")
@@ -130,3 +131,14 @@ def test_evidence_is_stale_only_after_a_file_or_a_pattern_has_changed(machine):
         assert not public.is_stale
         change()
         assert public.is_stale
+
+
+def test_go_mod_is_read_once_for_paths_that_it_does_not_mention(machine, monkeypatch):
+    put(machine.store, key("mod"), proven=True)
+    open_file = Mock(wraps=machine.store.open_file)
+    monkeypatch.setattr(machine.store, "open_file", open_file)
+    reads = []
+    for module in SECRET, OTHER, SECRET, OTHER:
+        assert machine.public.without_evidence({module.path}) == {module.path}
+        reads.append(open_file.call_count)
+    assert reads == [1, 2, 2, 2]

@@ -47,6 +47,7 @@ def test_a_command_counts_while_it_may_load_modules(tmp_path, monkeypatch, line,
         monkeypatch.setattr(psutil, "pids", lambda: [process.pid])  # Other tests run `go` too.
         with (tmp_path / "pipe").open("w"):  # The reader waits for as long as the pipe is open.
             assert users.is_in_use(cache) == is_in_use
+            monkeypatch.setattr(psutil, "pids", list)  # A command that was found needs no second search.
             assert users.is_in_use(cache) == is_in_use
     assert not users.is_in_use(cache)
 

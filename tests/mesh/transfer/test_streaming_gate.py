@@ -158,3 +158,18 @@ def test_internet_server_is_in_neither_a_local_nor_a_private_network(server: str
     address = ipaddress.ip_interface("9.9.9.9/24")
     addresses = select_addresses([Interface("eth0", 1, InterfaceKind.WIRED, (address,), True)], "", 4000)
     assert is_internet_address(server, addresses) == is_internet
+
+
+@pytest.mark.parametrize("server", [PUBLIC, INTERNAL])
+@pytest.mark.parametrize("has_record", [True, False])
+@pytest.mark.parametrize("is_closed", [True, False])
+def test_it_opens_later_if_only_the_computed_hash_is_missing(server: str, has_record: bool, is_closed: bool) -> None:
+    gate = new_gate()
+    gate.comes_from([server])
+    if has_record:
+        gate.set_expected_hash(RECORD)
+    if is_closed:
+        gate.close("the download has failed")
+    assert gate.opens_later == (server == INTERNAL and has_record and not is_closed)
+    gate.set_computed_hash(H1)
+    assert not gate.opens_later
