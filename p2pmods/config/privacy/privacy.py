@@ -496,6 +496,11 @@ class Privacy:
         self._firmly_withheld.add(paths)
         self.remember_unchecked(paths)
 
+    def withhold_from_older_releases(self, paths: set[str]) -> None:
+        """Make an older release withhold mentioned `paths` firmly, because its search may miss them. Blocks."""
+        self._firmly_withheld.list_for_older_releases(paths)
+        self.unchecked.list_for_older_releases(paths)
+
     def is_named(self, path: str) -> bool:
         """Return whether a pattern decides about `path`. An earlier command's `*` says nothing about it."""
         return self._hides((lists.narrowed() for lists in self._client_lists_for(path)), path)

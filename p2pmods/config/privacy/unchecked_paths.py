@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 MAX_PATHS: Final = 100_000  # beyond this, every path counts as unchecked
 _ALL: Final = frozenset("*")
+_MARK: Final = "older-releases.invalid/"  # A saved path with this prefix marks the entry without it.
 
 
 class UncheckedPaths:
@@ -38,7 +39,7 @@ class UncheckedPaths:
 
     def __init__(self, data: Path, declared: DeclaredFile = DeclaredFile.UNCHECKED) -> None:
         self.file = StateFile(data, declared)
-        saved = self.file.load(_parse) or frozenset()
+        saved, self._for_older_releases = _split(self.file.load(_parse) or frozenset())
         is_damaged = self.file.damage is not None and not self.file.is_held
         self._paths = _ALL if is_damaged or saved >= _ALL else saved
         self._released: set[str] = set()
@@ -71,7 +72,7 @@ class UncheckedPaths:
             if self._paths != _ALL:
                 combined = self.all().union(paths)
                 self._paths = combined if len(combined) <= MAX_PATHS else _ALL
-                self.file.save(sorted(self._paths))
+                self._save()
             self._released.difference_update(paths)
             self._changed()
 
@@ -87,7 +88,20 @@ class UncheckedPaths:
         with self.file.lock:
             if not self._paths.isdisjoint(self._released):
                 self._paths = self.all()
-                self.file.save(sorted(self._paths), may_be_lost=True)
+                self._save(may_be_lost=True)
+
+    def list_for_older_releases(self, paths: Iterable[str]) -> None:
+        """Replace the saved paths that only an older release counts as members of the set. Blocks."""
+        paths = frozenset(path for path in paths if _is_valid(path) and _is_valid(_MARK + path))
+        with self.file.lock:
+            has_every_path = self._paths == _ALL or self.file.is_held
+            if paths != self._for_older_releases and not has_every_path:
+                self._for_older_releases = paths
+                self._save()
+
+    def _save(self, *, may_be_lost: bool = False) -> None:
+        extra = self._for_older_releases - self._paths
+        self.file.save(sorted(self._paths.union(extra, (_MARK + path for path in extra))), may_be_lost=may_be_lost)
 
     def _changed(self) -> None:
         self.version += 1
@@ -97,10 +111,17 @@ class UncheckedPaths:
 def read_saved_paths(data: Path, declared: DeclaredFile) -> frozenset[str]:
     """Return the paths that a node has saved by name. Raises BrokenFile."""
     file = StateFile(data, declared)
-    saved = file.load(_parse) or frozenset()
+    saved, _ = _split(file.load(_parse) or frozenset())
     if file.damage is not None:
         raise file.damage
     return saved - _ALL
+
+
+def _split(saved: frozenset[str]) -> tuple[frozenset[str], frozenset[str]]:
+    """Return the members of a saved set, and the paths that it lists only for older releases."""
+    marks = {path for path in saved if path.startswith(_MARK)}
+    marked = saved & {mark.removeprefix(_MARK) for mark in marks}
+    return saved - marks - marked, marked
 
 
 def _is_valid(path: str) -> bool:

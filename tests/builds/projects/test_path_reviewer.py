@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import time
 from contextlib import closing
 from unittest.mock import Mock
 
 import pytest
 
-from p2pmods.builds.projects.known.registry import BuildSettings, Projects
+from p2pmods.builds.projects.known.registry import BuildSettings, Committed, Projects
 from p2pmods.builds.projects.limits import ProjectLimits
+from p2pmods.builds.projects.mentions.file_text import mentions_in
 from p2pmods.builds.projects.requirements.needs import needs_of
 from p2pmods.builds.projects.review.reviewer import PathReviewer
 from p2pmods.config import load_config
@@ -120,6 +122,31 @@ def test_download_confirms_a_project_unless_it_has_bypassed_the_makefile(machine
     assert machine.privacy.is_withheld(SECRET.path) == is_mentioned
     assert machine.privacy.is_withheld(related.path) == has_bypassed
     assert machine.projects.find(str(machine.shop)).is_confirmed != has_bypassed
+
+
+@pytest.mark.parametrize("path", ["gitlab.com/partner/lib", "gopkg.in/partner/lib.v1"])
+@pytest.mark.parametrize("is_cloned", [True, False])
+def test_older_release_withholds_a_path_firmly_while_it_is_mentioned(machine, path, is_cloned):
+    def restart_and_review(makefile):
+        restarted = Machine(machine.shop.parent, machine.store)
+        restarted.use(ModuleVersion(path, "v1.0.0"), OTHER, is_added=True)
+        listed = restarted.projects.find(str(machine.shop)).listed
+        restarted.projects.update_search(str(machine.shop), listed, mentions_in("Makefile", makefile))
+        restarted.projects.update_commits(str(machine.shop), (), (), Committed())
+        restarted.reviewer.update()
+        return restarted.privacy
+
+    def firm_for_older_release():
+        files = (machine.store.data / name for name in ("cloned.json", "unchecked.json"))
+        return {path, OTHER.path}.intersection(*(json.loads(file.read_text()) for file in files))
+
+    privacy = restart_and_review("GOPRIVATE=gitlab.com,gopkg.in/partner")
+    assert (privacy.is_withheld(path), privacy.is_firmly_withheld(path)) == (True, False)
+    assert firm_for_older_release() == {path}
+    if is_cloned:
+        privacy.withhold_firmly({path})
+    assert restart_and_review("").may_tell_peers(path) != is_cloned
+    assert firm_for_older_release() == ({path} if is_cloned else set())
 
 
 def test_evidence_is_stale_only_after_a_file_or_a_pattern_has_changed(machine):

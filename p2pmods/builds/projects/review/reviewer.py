@@ -86,6 +86,7 @@ class PathReviewer:
         self._usages = usages
         self._reasons = {path: verdicts[path].reason for path in _withheld(verdicts)}
         self._privacy.withhold_firmly(_with_reason(Reason.CLONED, verdicts))
+        self._privacy.withhold_from_older_releases(_with_reason(Reason.SCRIPT, verdicts))
         self._cleared = verdicts.keys() - self._reasons.keys()
         self._privacy.withheld.release(self._cleared)
         self._privacy.withhold(self._reasons)
