@@ -35,7 +35,7 @@ class FixedPrivacy:
     def is_unchecked(self, path: str) -> bool:
         return False
 
-    is_newly_unchecked = is_unchecked
+    is_newly_unchecked = is_only_suspected = is_unchecked
 
     def reveal_recorded(self, paths, has_record) -> None:
         pass

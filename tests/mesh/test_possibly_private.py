@@ -11,6 +11,7 @@ from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.proxy.fetch.peers.blind_lookup import BlindLookupServer
 from p2pmods.proxy.fetch.request import FetchRequest
+from p2pmods.proxy.ingest.prover import Prover
 from tests.builds.projects.samples import add_project, write_files
 from tests.go_commands import go, project
 from tests.mesh.public_swarm import replace_public_swarm
@@ -196,3 +197,14 @@ async def test_zip_starts_no_lookup_that_is_forbidden(world, start_fay):
     fay = await start_fay(upstream=world.upstream.url)
     fay.node.commands.privacy.remember_unchecked([OWNED.path])
     assert await requests_for_suspected_zip(world, fay, OWNED) == ["zip"]
+
+
+@pytest.mark.parametrize("is_suspected", [True, False])
+async def test_failed_download_of_a_suspected_path_starts_no_lookup(world, cluster, monkeypatch, is_suspected):
+    fay = await cluster.start("fay", mesh=False)
+    started = []
+    monkeypatch.setattr(Prover, "start", lambda _self, module: started.append(module))
+    if is_suspected:
+        fay.node.commands.privacy.suspected.add([OWNED.path])
+    assert (await fay.file(OWNED, "mod")).status_code == 404
+    assert started == ([] if is_suspected else [OWNED])

@@ -334,6 +334,9 @@ class Privacy:
         has_doubt = was_private or decision.go_sum is GoSumState.UNREAD
         return self.suspected.allows(path, has_other_doubt=has_doubt, has_own_proxies=bool(decision.proxies))
 
+    def is_only_suspected(self, path: str) -> bool:
+        return not self.may_tell_public_swarm(path) and self.may_tell_peers(path)
+
     def may_prefetch(self, path: str) -> bool:
         """Return whether `path` counts as public for all commands, is not withheld, and no team's policy hides it."""
         if self.is_withheld(path):

@@ -235,7 +235,9 @@ class Prover:
 
     async def _start_unless_burst(self, key: FileKey) -> None:
         # By now the downloads that started together with this one have been counted too.
-        if not self._defers_lookup(key) and self.needs_proof(key):
+        if self._defers_lookup(key) or not self.needs_proof(key):
+            return
+        if not self._privacy.is_only_suspected(key.module.path):  # Such a path waits until a proxy has served it.
             self.start(key.module)
 
     def store_record(self, key: FileKey) -> None:

@@ -62,7 +62,7 @@ class BlindLookups:
 
     def is_only_suspected(self, path: str) -> bool:
         """Return whether only a suspicion keeps `path` from the public swarm."""
-        return not self._privacy.may_tell_public_swarm(path) and self._privacy.may_tell_peers(path)
+        return self._privacy.is_only_suspected(path)
 
     async def is_public(self, mesh: Mesh, path: str) -> bool:
         """Return whether a peer has proved that the checksum database lists `path`, which ends its suspicion."""

@@ -182,7 +182,7 @@ def test_file_is_searched_up_to_four_mebibytes(tmp_path, size, result):
     assert in_tree(tmp_path) == result
 
 
-@pytest.mark.parametrize(("name", "owners"), [("docs/CHANGELOG.md", set()), ("docs/guide.md", {TESTIFY})])
+@pytest.mark.parametrize(("name", "owners"), [("site/CHANGELOG.md", set()), ("site/guide.md", {TESTIFY})])
 def test_changelog_counts_only_near_the_variable(name, owners):
     text = f"Set GOPRIVATE.\n\n\nSee https://{TESTIFY}/testify.\n"
     assert mentions_in(name, text).patterns_for(PATHS) == owners
