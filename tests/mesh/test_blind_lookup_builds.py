@@ -7,10 +7,12 @@ import trio
 
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.mesh.links.pool import Links
+from p2pmods.mesh.search.holders import Holders
 from p2pmods.protocol.wire.sumdb_messages import AskRecordByPrefix
 from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.proxy.fetch.peers import blind_lookup
 from tests.go_commands import go, project
+from tests.mesh.hostile_peer import never_responding
 from tests.mesh.link_traffic import record_link_traffic
 from tests.mesh.public_swarm import replace_public_swarm
 from tests.polling import wait_until
@@ -73,6 +75,20 @@ async def test_command_waits_for_a_peer_that_gets_the_module_a_moment_later(worl
         nursery.start_soon(go, fay, project(world, [world.publish(PUBLIC)]), "mod download")
         await wait_until(lambda: blind(requests))
         await offer(peer)
+
+
+@pytest.mark.limits(search=SearchLimits(upstream_head_start=0.1))
+@pytest.mark.parametrize("is_neighbor", [True, False])
+async def test_zip_comes_from_a_peer_while_the_proxy_is_silent(world, cluster, requests, monkeypatch, is_neighbor):
+    fay, peer = await start(cluster)
+    world.publish(PUBLIC)
+    await offer(peer)
+    world.upstream.fault("/", never_responding)
+    if not is_neighbor:
+        monkeypatch.setattr(Holders, "neighbors", lambda _self: [])
+    shop = project(world, [PUBLIC])
+    await go(fay, shop, "list -deps .")  # It requests the zip before the `.mod`.
+    assert blind(requests)
 
 
 async def test_no_prefix_is_sent_while_the_proxy_works(world, cluster, requests):

@@ -96,6 +96,8 @@ def default_sources(search: Search) -> SourceTable:
     head_start = search.sources.limits.upstream_head_start
     home_head_start = math.inf if search.request.key.kind is FileKind.ZIP else head_start  # A claim has a deadline.
     yield _source(search.swarm.neighbors_during_outage)
+    if search.sources.upstream.state is UpstreamState.DEGRADED:  # Each file would wait out the upstream's head start.
+        yield _source(search.blind_lookup, is_fail_fast=True)
     if not search.is_rival:
         yield _source(search.shared.running_search)
     yield _source(search.local.metadata_cache, is_fail_fast=True, head_start=head_start)
@@ -128,8 +130,7 @@ def last_sources(search: Search) -> SourceTable:
 
 def revealed_sources(search: Search) -> SourceTable:
     """Yield the sources that the search has skipped, because it did not know that the path is public."""
-    if search.request.key.kind is FileKind.ZIP:
-        yield _source(search.swarm.home)
+    yield _source(search.swarm.offered_zip)
     yield _source(search.swarm.providers)
     yield _source(search.swarm.neighbors)
 
@@ -216,14 +217,19 @@ class Search:
         if not (self.swarm.is_suspected() and await self._needs_other_source()):
             return None
         is_public = await (self.swarm.ends_suspicion_soon() if is_last_chance else self.swarm.ends_suspicion())
-        return await race_outcomes(revealed_sources(self), SourceError) if is_public else None
+        outcome = await race_outcomes(revealed_sources(self), SourceError) if is_public else None
+        is_upstream_silent = self.upstream.error is None
+        if isinstance(outcome, FetchResult) and is_upstream_silent:
+            self.sources.upstream.record_stand_in()
+        return outcome
 
     async def _needs_other_source(self) -> bool:
-        """Return whether a client is waiting for a file that the upstream has failed to deliver, or is slow with."""
+        """Return whether a command needs a file that the upstream has failed to deliver, or is slow with."""
         kind = self.request.key.kind
         may_not_exist = self.upstream.is_not_found and self.request.h1 is None
-        is_zip_arriving = kind is FileKind.ZIP and self.upstream.error is None
-        if not has_waiting_client() or may_not_exist or is_zip_arriving:
+        # A command joins the prefetch of a file in its go.sum, and would then wait for the upstream with it.
+        is_listed_prefetch = self.request.h1 is not None and current_context().purpose.may_prompt
+        if not (has_waiting_client() or is_listed_prefetch) or may_not_exist:
             return False
         return not (kind is FileKind.INFO and await self.can_synthesize(FailureVerdict.UNAVAILABLE))
 

@@ -136,6 +136,15 @@ class SwarmAttempts:
             tasks.cancel_scope.cancel()
         return found
 
+    async def offered_zip(self) -> SourceOutcome:
+        """Claim a zip only if a peer has it, because a lease would repeat a download that may still be running."""
+        if not self._is_zip or (peers := self._directory_peers()) is None:
+            return None
+        for mesh in peers.directories(self.key.module.path):
+            if await mesh.lookups.locate(self.key):
+                return await self._claim(peers, self._new_contest(peers))
+        return None
+
     async def peer_download(self) -> SourceOutcome:
         """Wait briefly for a peer to start downloading a zip that this node's upstream failed to deliver.
 
@@ -226,7 +235,7 @@ class SwarmAttempts:
         limits, started = self.sources.limits, trio.current_time()
         error = self.upstream.error
         is_outage = isinstance(error, Unavailable) and not isinstance(error, Postponed)
-        is_needed = self.h1 is not None and self.key.kind is not FileKind.INFO
+        is_needed = has_waiting_client() and self.h1 is not None and self.key.kind is not FileKind.INFO
         has_just_waited = started < self.sources.last_wait_timeout + limits.outage_duration
         if not (is_outage and is_needed) or has_just_waited:
             return False
