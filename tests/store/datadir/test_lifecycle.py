@@ -382,3 +382,27 @@ def test_a_directory_with_every_state_file_in_the_source_can_be_deleted(tmp_path
     for declared in DeclaredFile:
         (tmp_path / declared.top_name).touch()
     assert lifecycle.reason_not_to_delete(tmp_path) is None
+
+
+@pytest.mark.parametrize("exists", [True, False])
+@pytest.mark.parametrize("code", [errno.ENOSPC, errno.EROFS, errno.ENAMETOOLONG])
+def test_only_an_unwritable_disk_may_refuse_a_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int, exists: bool
+) -> None:
+    def refuse(*_args: object, **_options: object) -> None:
+        raise OSError(code, "refused")
+
+    directory = tmp_path if exists else tmp_path / "missing"
+    monkeypatch.setattr(Path, "mkdir", refuse)
+    if code == errno.ENAMETOOLONG:
+        with pytest.raises(OSError, match="refused"):
+            lifecycle._make_directory(directory)
+    else:
+        assert lifecycle._make_directory(directory) == exists
+
+
+def test_directory_is_locked_only_while_its_store_is_open(data: Path) -> None:
+    assert not lifecycle.is_locked(data)
+    with closing(open_store(data)):
+        assert lifecycle.is_locked(data)
+    assert not lifecycle.is_locked(data)
