@@ -215,7 +215,11 @@ def build_membership(
         address_check=address_check,
         introductions=introductions,
         identification=Identification(
-            links, inputs.context.names, may_see_name, lambda: () if roles.view.is_crowded else connected()
+            links,
+            inputs.context.names,
+            may_see_name,
+            lambda: () if roles.view.is_crowded else connected(),
+            is_public=lambda: inputs.policy.is_public,
         ),
         teammates=teammates,
         holders=holders,

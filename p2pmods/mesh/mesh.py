@@ -374,12 +374,11 @@ class Mesh:
         if not self.policy.is_public:
             received = self.receiver.by_peer.for_peer(node) + self.lookups.metadata_by_peer.for_peer(node)
             return received.bytes > 0 or node in self.lookups.online
-        is_named = bool(self.context.names.display_names([node]))  # Remote peers do not send their names.
         may_see_name = self._may_see_name(self.links.local_host(node), self.links.host(node) or "")
-        return is_named or may_see_name or self.local_addresses.is_loopback_only
+        return self.context.names.is_neighbor(node) or may_see_name or self.local_addresses.is_loopback_only
 
     def _may_see_name(self, local_host: str, host: str) -> bool:
-        """Return whether the peer at `host` may see this machine's name. A host name often identifies a person."""
+        """Return whether the peer at `host` may exchange names with this machine."""
         return not self.policy.is_public or (
             self.local_addresses.is_on_local_subnet(host) and local_host not in self.local_addresses.vpn_addresses
         )

@@ -518,7 +518,7 @@ class Config:
         unset="`auto`: the host name without its domain",
         meaning="Teammates and peers on your subnet [see this machine under this "
         "name](../SECURITY.md#what-others-on-your-network-can-see). It is one "
-        "line of up to 63 characters. With `off`, the node sends no name.",
+        "line of up to 63 characters. With `auto`, only teammates get a name. With `off`, the node sends no name.",
     )
     signers: tuple[str, ...] = setting(  # Empty means all teammates.
         values.parse_signers,

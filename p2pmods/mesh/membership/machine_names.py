@@ -1,7 +1,8 @@
 """Exchanges machine names and p2pmods versions with peers.
 
-A node sends its name only to teammates and to peers on its own network. A name is what a machine claims about itself
-over its own link, so it proves nothing. Only a team's roster passes names on.
+A node sends its name only to teammates and to peers on its own network. A host name often identifies a person, so the
+public swarm gets only a name that the user has set. A name is what a machine claims about itself over its own link,
+so it proves nothing. Only a team's roster passes names on.
 """
 
 from __future__ import annotations
@@ -50,11 +51,25 @@ class MachineNames:
         self._names: BoundedDict[str, str] = BoundedDict(MAX_NODES)
         self._names.update(self.file.load(parse_names) or {})
         self._versions: BoundedDict[str, str] = BoundedDict(MAX_NODES)
+        self._neighbors: BoundedDict[str, None] = BoundedDict(MAX_NODES)
 
     @property
     def own_name(self) -> str:
         """This machine's name, or "" if it has none."""
         return own_name(self._setting)
+
+    @property
+    def public_name(self) -> str | None:
+        """The name for the public swarm, or None if this machine has only its host name."""
+        return self._setting
+
+    def add_neighbor(self, node: str) -> None:
+        """Record that `node` may exchange names with this one, whether or not it has sent one."""
+        self._neighbors[node] = None
+
+    def is_neighbor(self, node: str) -> bool:
+        """Return whether `node` has been seen in a team or on this machine's network. Its link may have closed."""
+        return node in self._neighbors or bool(self.of(node))
 
     def learn(self, node: str, identity: Identify) -> None:
         """Record a node's version and name. If it withholds its name, keep the one that it sent in another swarm."""
@@ -100,7 +115,10 @@ class Identification:
         names: MachineNames,
         may_see_name: Callable[[str, str], bool],
         members: Callable[[], Iterable[str]] = tuple,
+        *,
+        is_public: Callable[[], bool] = lambda: False,
     ) -> None:
+        self._is_public = is_public
         self._members = members
         self._links = links
         self._names = names
@@ -110,7 +128,8 @@ class Identification:
     def identify_to(self, node: str) -> None:
         """Identify this node to `node` over the existing link."""
         may_see_name = self._may_see_name(self._links.local_host(node), self._links.host(node) or "")
-        self._links.notify_nowait(node, Identify(__version__, self._names.own_name if may_see_name else None))
+        name = self._names.public_name if self._is_public() else self._names.own_name
+        self._links.notify_nowait(node, Identify(__version__, name if may_see_name else None))
 
     async def identify_unlinked_members(self, delay: float = STARTUP_DELAY, interval: float = DIAL_INTERVAL) -> None:
         """Dial each unidentified member once to learn its name. Run until canceled."""
@@ -147,5 +166,7 @@ class Identification:
         identity: Identify = call.message
         # Otherwise, a remote peer could impersonate a nearby machine.
         may_see_name = self._may_see_name(call.local_host, call.host)
+        if may_see_name:
+            self._names.add_neighbor(call.peer)
         self._names.learn(call.peer, identity if may_see_name else Identify(identity.version, None))
         await trio.lowlevel.checkpoint()

@@ -86,6 +86,23 @@ async def test_public_swarm_exchanges_names_only_on_the_local_network(
 
 
 @pytest.mark.slow
+async def test_only_a_team_gets_the_host_name(
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(socket, "gethostname", lambda: "adas-laptop")
+    ann = await cluster.start("ann")
+    assert ann.node.mesh is not None
+    ann.node.mesh.policy.is_public = True
+    bob = await cluster.start("bob", ann, name="bob")
+    [seen] = await wait_peers(bob, lambda found: found and found[0]["version"])
+    assert seen["name"] is None
+    assert bob.node.mesh.context.names.is_neighbor(ann.node_id), "it is still known to be on this network"
+    await join(ann)
+    await join(bob, ann)
+    assert [peer["name"] for peer in await wait_peers(bob, lambda found: found[0]["name"])] == ["adas-laptop"]
+
+
+@pytest.mark.slow
 async def test_teammate_keeps_its_name_in_a_swarm_where_it_withholds_it(world: World, cluster: Cluster) -> None:
     """The two nodes also share a swarm in which the name is withheld."""
     ann = await cluster.start("ann", name="ada")
