@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 HINT: Final = "\nhint: "  # Separates a message from its advice in output, logs and responses.
 # The body of a 404 from the control API. Commands of every version recognize a node by it, so it must not change.
 NO_SUCH_SESSION: Final = "no such session"
+LOG_IN_ADVICE: Final = "if this network has a login page, log in with a browser and try again"
 
 
 class Code(StrEnum):
@@ -25,6 +26,7 @@ class Code(StrEnum):
     LAN_BLOCKED = "lan-blocked"  # macOS seems to deny access to the local network.
     CERTIFICATE_UNTRUSTED = "certificate-untrusted"
     CERTIFICATE_DATES = "certificate-dates"  # A certificate has expired or is not valid yet.
+    CERTIFICATE_OTHER_HOST = "certificate-other-host"  # Another server has answered, such as a captive portal.
     PEER_TOO_OLD = "peer-too-old"  # A peer's version of p2pmods does not know the request.
     POLICY_UNKNOWN = "policy-unknown"  # No policy of a team applies, not even an earlier one.
     SECRET_DIVERGED = "secret-diverged"  # noqa: S105 (A teammate has rotated to a different secret.)

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from p2pmods.base.errors import UserError, printable, printable_problem
-from p2pmods.base.problems import Code, Problem
+from p2pmods.base.problems import LOG_IN_ADVICE, Code, Problem
 from p2pmods.base.suggested_commands import command_line, suggest
 from p2pmods.base.system import macos
 from p2pmods.base.util.repositories import describe
@@ -324,14 +324,16 @@ def _upstream(report: StatusReport) -> Iterator[Finding]:
     if health and any(login["source"] == "web_proxy" for login in health.get("rejected_logins", [])):
         return  # That is why the upstream is unreachable.
     hints: dict[str, str] = {
+        Code.CERTIFICATE_OTHER_HOST: f"{LOG_IN_ADVICE}; otherwise, check the host name in GOPROXY",
         Code.CERTIFICATE_DATES: "check that the system clock is correct",
         Code.CERTIFICATE_UNTRUSTED: "if a corporate proxy inspects TLS, add its CA certificate to the system trust "
         f"store and restart the node, or set SSL_CERT_FILE to it and run `{suggest('on')}`",
     }
     text = "the upstream is unreachable, so only cached modules and those of peers are available"
-    advice = "check the internet connection, and set HTTPS_PROXY if your network requires it"
+    advice = "check the internet connection, and log in or set HTTPS_PROXY if your network requires it"
     if report["upstream"].get("has_worked") and not is_covered(report):  # Only `doctor` reports a covered outage.
-        advice = f"check the internet connection, and run `{suggest('projects')}` to see what can build offline"
+        projects = f"run `{suggest('projects')}` to see what can build offline"
+        advice = f"check the internet connection, log in if the network has a login page, and {projects}"
     if host := next((host for host in failing if host.get("code") in hints), None):
         yield failed("upstream", f"{host['host']}: {host['reason']}", hints[host["code"]])
     elif health and health["captive"]:

@@ -27,7 +27,7 @@ MAX_NAMES: Final = 5  # hosts or projects on one line
 MAX_REASON_CHARS: Final = 1000
 OLD_ANSWER_HINT: Final = "to get any newer version, check your access to the host, or try again when it responds"
 _OWN_POLICIES: Final = ("cooldown", "denied", "removed")
-_CERTIFICATE_CODES: Final = (Code.CERTIFICATE_DATES, Code.CERTIFICATE_UNTRUSTED)
+_CERTIFICATE_CODES: Final = (Code.CERTIFICATE_DATES, Code.CERTIFICATE_UNTRUSTED, Code.CERTIFICATE_OTHER_HOST)
 
 
 def recent_failures(report: StatusReport) -> list[FailureReport]:

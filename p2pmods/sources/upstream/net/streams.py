@@ -21,9 +21,10 @@ from typing import Final, Protocol
 import trio
 
 from p2pmods.base.errors import describe_error
-from p2pmods.base.problems import Code
+from p2pmods.base.problems import LOG_IN_ADVICE, Code
 from p2pmods.base.system.windows import winsock_message
 from p2pmods.protocol.wire.tls import TlsMachine
+from p2pmods.sources.upstream.net.certificate_names import is_for_other_host
 
 READ_SIZE: Final = 256 << 10
 BATCH_TIMEOUT: Final = 0.05  # seconds that a read waits for expected bytes before it settles for fewer
@@ -41,6 +42,12 @@ class ConnectFailed(Exception):
 
 class ProxyLoginRejected(ConnectFailed):
     """A web proxy has responded with 407, or a SOCKS proxy has rejected the password."""
+
+
+class OtherHostCertificate(ssl.SSLCertVerificationError):
+    """The certificate is for another host. That points to a captive portal, not to a proxy that inspects TLS."""
+
+    verify_message = "the certificate is for another host"
 
 
 class ConnectionLost(Exception):
@@ -155,9 +162,14 @@ class TlsStream:
 
     async def handshake(self) -> None:
         """Perform the handshake. Raises OSError or ssl.SSLError, including for an untrusted certificate."""
-        while not self._tls.handshake():
-            await self._flush()
-            await self._feed()
+        try:
+            while not self._tls.handshake():
+                await self._flush()
+                await self._feed()
+        except ssl.SSLCertVerificationError as error:
+            if is_for_other_host(self._tls.object, error):
+                raise OtherHostCertificate(*error.args) from None
+            raise
         await self._flush()
 
     async def receive(self, expected: int = 0) -> memoryview:
@@ -205,8 +217,15 @@ def certificate_code(error: BaseException) -> str:
     """Return the `Code` for an error that a server's certificate caused, or "" for any other."""
     if not isinstance(cause := _root_cause(error), ssl.SSLCertVerificationError):
         return ""
+    if isinstance(cause, OtherHostCertificate):
+        return Code.CERTIFICATE_OTHER_HOST
     is_untimely = getattr(cause, "verify_code", None) in (9, 10)  # X509_V_ERR_CERT_NOT_YET_VALID and _HAS_EXPIRED
     return Code.CERTIFICATE_DATES if is_untimely else Code.CERTIFICATE_UNTRUSTED
+
+
+def connection_advice(error: BaseException) -> str:
+    """Return what the user can do about a failed connection, or "" if `error` does not show that."""
+    return LOG_IN_ADVICE if certificate_code(error) == Code.CERTIFICATE_OTHER_HOST else ""
 
 
 def is_refusal(error: BaseException) -> bool:

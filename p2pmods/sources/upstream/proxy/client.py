@@ -53,6 +53,7 @@ from p2pmods.sources.upstream.net.streams import (
     ConnectFailed,
     ConnectionLost,
     ProxyLoginRejected,
+    connection_advice,
     is_refusal,
     root_cause_message,
 )
@@ -555,7 +556,8 @@ class ProxyClient:
                 reachability.end_silence(request.url.authority, now=trio.current_time())
             reason = _describe(error) + self._proxy_note(request.url)
             attempts = 1 if isinstance(error, ProxyLoginRejected) else PERSISTENT_FAILURE_ATTEMPTS
-            raise Retryable(Unreachable(request.url.name, reason), max_attempts=attempts) from error
+            failure = Unreachable(request.url.name, reason, advice=connection_advice(error))
+            raise Retryable(failure, max_attempts=attempts) from error
         except ConnectionLost as error:
             if request.head is not None and isinstance(error.__cause__, TimeoutError):
                 request.resume_deadline = trio.current_time() + self.limits.resume_timeout

@@ -20,7 +20,7 @@ from p2pmods.base.util.bounded_dict import BoundedDict
 from p2pmods.sources.upstream.errors import InvalidWebProxy, LoginPaused, Unreachable, Withheld
 from p2pmods.sources.upstream.net.circuit_breaker import HostReachability
 from p2pmods.sources.upstream.net.connect_watchdog import ConnectTimeout, ConnectWatchdog
-from p2pmods.sources.upstream.net.dial import NameResolver, dial
+from p2pmods.sources.upstream.net.dial import NameResolver
 from p2pmods.sources.upstream.net.internal_addresses import is_internal_address, is_internal_name
 from p2pmods.sources.upstream.net.login_guard import CONTROL_TIMEOUT, LoginGuard
 from p2pmods.sources.upstream.net.proxy_url import is_socks, proxy_address
@@ -247,7 +247,18 @@ class ConnectionPool:
             async with self.logins.turn(_tunneling_proxy(first[0], url)):  # This wait is no silence of the host.
                 return await watchdog.watch(open_first if fallbacks else calls[0], close=close)
         except (OSError, ConnectionLost) as error:
+            self._forget_addresses(url, routes)
             raise ConnectFailed(root_cause_message(error)) from error
+        except ConnectFailed:
+            self._forget_addresses(url, routes)
+            raise
+
+    def _forget_addresses(self, url: RequestUrl, routes: Sequence[WebRoute]) -> None:
+        """Make the next connection resolve the names again, because a captive portal may have answered for them."""
+        for route in routes:
+            via = route.proxy_for(url)
+            with suppress(ValueError):
+                self._resolver.forget(url.host if via is None else proxy_address(via).host)
 
     def release(self, url: RequestUrl, connection: RoutedConnection) -> None:
         """Return a connection to the pool after its request has finished or was abandoned."""
@@ -267,7 +278,8 @@ class ConnectionPool:
                 del self._idle[key]
 
     def close_idle(self, url: RequestUrl) -> None:
-        """Close the idle connections to a host that the calling task could not reach."""
+        """Close the idle connections to a host that the calling task could not reach, and forget its addresses."""
+        self._forget_addresses(url, self.routes.candidates(url))
         for route in self.routes.candidates(url):
             for connection in self._idle.pop(route.connection_key(url), []):
                 connection.close()
@@ -338,7 +350,7 @@ class ConnectionPool:
     async def _dial(self, host: str, port: int, watchdog: ConnectWatchdog) -> Stream:
         addresses = await self._resolver.resolve(host)
         watchdog.step_done(by_host=False)
-        stream = await dial(addresses, port)
+        stream = await self._resolver.connect(host, addresses, port)
         return TcpStream(socket.socket(fileno=stream.socket.detach()))
 
     async def _dial_proxy(self, via: str, url: RequestUrl, watchdog: ConnectWatchdog, route: WebRoute) -> Stream:
