@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING
 from p2pmods.base.errors import P2pmodsError
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.sessions import open_session
-from p2pmods.config.privacy.privacy import Privacy, read_saved_lists
+from p2pmods.config.privacy.privacy import Privacy
+from p2pmods.config.privacy.saved_lists import read_saved_lists
 from p2pmods.config.settings.load import load_config
 from p2pmods.config.values.private_lists import shell_lists
 from p2pmods.go.gocmd.settings import GoSettings

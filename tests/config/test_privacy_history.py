@@ -8,7 +8,8 @@ from structlog.testing import capture_logs
 from p2pmods.base.system.state_files import BrokenFile
 from p2pmods.config import load_config
 from p2pmods.config.privacy import privacy as privacy_module
-from p2pmods.config.privacy.privacy import Privacy, current_decision, read_saved_lists
+from p2pmods.config.privacy.privacy import Privacy, current_decision
+from p2pmods.config.privacy.saved_lists import read_saved_lists
 from p2pmods.config.privacy.unchecked_paths import UncheckedPaths, read_saved_paths
 from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.values.private_lists import SUMDB_OFF_MARK, PrivateLists, lists_from_go_env

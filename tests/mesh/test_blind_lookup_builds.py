@@ -67,6 +67,21 @@ async def test_only_the_public_path_reaches_a_peer_that_serves_it(world, cluster
     assert b"merger" not in traffic
 
 
+@pytest.mark.parametrize("line", ["get {}", "get {}@v1.0.0", "mod tidy"])
+async def test_new_module_of_the_projects_owner_is_sent_only_if_public(world, cluster, requests, monkeypatch, line):
+    traffic = record_link_traffic(monkeypatch)
+    fay, peer = await start(cluster, upstream=UNREACHABLE)
+    world.publish(PUBLIC)
+    await offer(peer)
+    shop = project(world, [])
+    (shop / "go.sum").unlink()
+    for module in PRIVATE, PUBLIC:
+        (shop / "a.go").write_text(f'package a\nimport _ "{module.path}"\n')
+        result = await go(fay, shop, line.format(module.path), check=False)
+        assert (result.returncode == 0) == (module is PUBLIC), result.stderr
+    assert b"merger" not in traffic
+
+
 @pytest.mark.limits(search=SearchLimits(peer_download_wait=8))
 async def test_command_waits_for_a_peer_that_gets_the_module_a_moment_later(world, cluster, requests, monkeypatch):
     monkeypatch.setattr(blind_lookup, "INDEX_TTL", 0)
@@ -94,6 +109,7 @@ async def test_zip_comes_from_a_peer_while_the_proxy_is_silent(world, cluster, r
 async def test_no_prefix_is_sent_while_the_proxy_works(world, cluster, requests):
     fay, _ = await start(cluster)
     await go(fay, project(world, [world.publish(PRIVATE, recorded=False)]), "mod download")
+    await go(fay, project(world, [], name="new"), f"get {world.publish(PUBLIC).path}")
     assert not blind(requests)
 
 

@@ -90,6 +90,12 @@ async def test_user_of_the_public_proxy_gets_the_modules_of_the_projects_owner_i
     assert await downloadable(fay, write_files(shop_that_lists_all(world), files)) == expected
 
 
+async def test_workspace_without_a_go_mod_has_the_owners_of_its_modules(world, start_fay):
+    fay = await start_fay()
+    work = write_files(world.directory / "work", {"go.work": f"go 1.21\nuse {shop_that_lists_all(world)}\n"})
+    assert await downloadable(fay, work) == {CORP, OPEN}
+
+
 async def test_team_still_serves_a_path_of_the_projects_owner(world, start_fay):
     fay = await start_fay(is_public=False)
     assert await downloadable(fay, write_files(shop_that_lists_all(world), REMOTE)) == set(MODULES)
@@ -139,7 +145,8 @@ async def test_every_path_stays_out_until_the_commands_project_is_read(cluster):
     privacy = (await cluster.start("fay")).node.commands.privacy
     for go_sum in GoSumState:
         with privacy.serving(OPEN.path, (), go_sum=go_sum):
-            assert privacy.may_tell_public_swarm(OPEN.path) == (go_sum is not GoSumState.UNREAD)
+            for module in OPEN, CORP:
+                assert privacy.may_tell_public_swarm(module.path) == (go_sum is not GoSumState.UNREAD)
 
 
 @pytest.mark.parametrize("is_default", [True, False])
@@ -150,6 +157,20 @@ async def test_prefetch_is_exempt_only_for_a_user_of_the_public_proxy(cluster, m
     assert not privacy.may_tell_public_swarm(OWNED.path)
     with privacy.serving(OPEN.path, ()), privacy.prefetching(OWNED.path):
         assert privacy.may_tell_public_swarm(OWNED.path) == is_default
+
+
+@pytest.mark.parametrize("is_guess", [True, False])
+async def test_command_with_a_pattern_does_not_exempt_its_private_path(cluster, monkeypatch, is_guess):
+    monkeypatch.setattr(UpstreamChooser, "is_default", lambda _self, _step: True)
+    privacy = (await cluster.start("fay")).node.commands.privacy
+    private = [lists_from_go_env({"GOPRIVATE": "corp.example"})]
+    privacy.remember(private)
+    with privacy.serving(OPEN.path if is_guess else CORP.path, private), privacy.prefetching(CORP.path):
+        pass
+    privacy.record_request(CORP.path)  # as `p2pmods check` does in a shell without the pattern
+    assert not privacy.may_tell_public_swarm(CORP.path)
+    with privacy.serving(CORP.path, ()):
+        assert privacy.may_tell_public_swarm(CORP.path)
 
 
 async def requests_for_suspected_zip(world, node, module):

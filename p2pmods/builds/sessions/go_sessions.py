@@ -361,10 +361,12 @@ class GoSessions:
             if files is not None and pins is not None:
                 session.pins, session.origin = pins, os.fsencode(files.sums[0]).decode(errors="replace")
                 plan.request_h1 = pins.request_h1
-                paths = (path for path, _ in pins.hashes)
-                await read(partial(self._review.keep_private, str(files.directory), paths, session.private))
-                if has_sumdb_mark(session.private):
-                    await trio.to_thread.run_sync(self._privacy.remember_unchecked, (path for path, _ in pins.hashes))
+            if files is not None:
+                paths = [path for path, _ in pins.hashes] if pins is not None else []
+                keep_private = partial(self._review.keep_private, str(files.directory), paths, session.private)
+                session.suspects = await read(keep_private)
+                if paths and has_sumdb_mark(session.private):
+                    await trio.to_thread.run_sync(self._privacy.remember_unchecked, paths)
             has_no_go_sum = found is not None and (files is None or not files.sums)
             session.has_all_pins = pins is not None or has_no_go_sum
             if self._used_files.is_recording:

@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from p2pmods.config.values.private_lists import PrivateLists
     from p2pmods.go.gomod.h1 import GoSum
     from p2pmods.go.gomod.module import FileKey
+    from p2pmods.go.gomod.patterns import PathMatcher
     from p2pmods.proxy.fetch.prefetch_plan import PrefetchPlan
     from p2pmods.proxy.ingest.fetch_result import FetchFailed, FetchResult
     from p2pmods.sources.upstream.net.web_routes import CommandRoute
@@ -62,6 +63,7 @@ class Session:
     project: str = ""  # the directory of the project of a p2pmods command
     location: Location = UNKNOWN
     private: tuple[PrivateLists, ...] = ()  # the private patterns in the command's environment
+    suspects: PathMatcher | None = None  # the paths that its project points to, even if go.sum lacks them
     has_environment: bool = False  # the node has read the environment of this `go` command
     is_offline: bool = False  # treat the node as offline for this command
     uses_reserve: bool = False  # its files may use the disk space that the node otherwise leaves free

@@ -42,7 +42,7 @@ from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import structlog
 
@@ -50,6 +50,7 @@ from p2pmods.base.concurrency.request_context import current_context, using_cont
 from p2pmods.base.errors import StoreError
 from p2pmods.config.privacy.path_evidence import PathEvidence
 from p2pmods.config.privacy.route import Route
+from p2pmods.config.privacy.saved_lists import parse_lists, read_saved_lists
 from p2pmods.config.privacy.suspected_paths import GoSumState, SuspectedPaths
 from p2pmods.config.privacy.team_paths import SharedPaths
 from p2pmods.config.privacy.unchecked_paths import UncheckedPaths, read_saved_paths
@@ -111,10 +112,15 @@ class PrivacyDecision(NamedTuple):
     proxies: Steps = ()  # the GOPROXY entries to follow, unless they are just the upstream
     order: ProxyOrder | None = None  # the command's, for the prefetches that its request starts
     go_sum: GoSumState = GoSumState.UNREMARKABLE
+    suspects: PathMatcher | None = None  # the paths that the command's project points to
 
     @property
     def sharing_key(self) -> object:
         return (self.answers, self.proxies) if self.proxies else self.answers
+
+    def suspects_path(self, path: str) -> bool:
+        """This applies to every path, because the request for a prefix makes the node search for the whole import."""
+        return self.go_sum is GoSumState.UNREAD or (self.suspects is not None and self.suspects.matches(path))
 
     def following(self, proxies: Steps, upstream: Steps) -> PrivacyDecision:
         return self._replace(proxies=() if expand(proxies, upstream) == upstream else proxies)
@@ -178,7 +184,7 @@ class Privacy:
         self.suspected = SuspectedPaths(config.data, self._has_evidence, self.has_default_upstream)
         self.evidence = PathEvidence(self.withheld, self.suspected.saved)
         self._file = StateFile(config.data, DeclaredFile.PRIVATE)
-        self._remembered = self._file.load(_parse_lists) or ()  # the lists of all commands seen so far
+        self._remembered = self._file.load(parse_lists) or ()  # the lists of all commands seen so far
         if self._file.damage is not None:
             self._remembered += (EVERYTHING,) if self._file.is_held else (EVERYTHING, _LOSS_MARK)
         path_sets = self.unchecked, self.withheld, self._firmly_withheld, self.suspected.saved
@@ -252,6 +258,7 @@ class Privacy:
         client_lists: Sequence[PrivateLists] | None,
         launcher_lists: Sequence[PrivateLists] = (),
         go_sum: GoSumState = GoSumState.UNREMARKABLE,
+        suspects: PathMatcher | None = None,
         *,
         is_download: bool = False,
     ) -> AbstractContextManager[None]:
@@ -266,7 +273,7 @@ class Privacy:
         if client_lists is None and not (is_sumdb_off or orders):
             return downloading(path) if is_download else nullcontext()
         decision = PrivacyDecision(
-            path, client_lists, is_sumdb_off=is_sumdb_off, go_sum=go_sum, is_download=is_download
+            path, client_lists, is_sumdb_off=is_sumdb_off, go_sum=go_sum, suspects=suspects, is_download=is_download
         )
         if any(lists.hides(path) for lists in self._remembered):
             decision = decision._replace(answers=self._changed_answers(decision))
@@ -274,7 +281,7 @@ class Privacy:
             decision = decision._replace(answers=(decision.answers, is_sumdb_off))
         for order in orders:
             decision = decision._replace(order=order).following(order.untried, self.upstream())
-        if client_lists is not None and not decision.proxies:
+        if client_lists is not None and not (decision.proxies or self._hides(client_lists, path)):
             self.suspected.record_need(path)
         return _applying(decision)
 
@@ -283,7 +290,7 @@ class Privacy:
         served = current_decision()
         order = served.order or self._current().order
         if not served.is_sumdb_off and order.whole == (UPSTREAM,):
-            if served.command_lists is not None:
+            if served.command_lists is not None and self.may_prefetch(path):
                 self.suspected.record_need(path)
             return nullcontext()
         decision = PrivacyDecision(
@@ -331,7 +338,7 @@ class Privacy:
         if decision.go_sum is GoSumState.LACKS_HASH and self._would_go_look_up(path):
             return True
         was_private = path in self._requested and any(lists.narrowed().hides(path) for lists in self._remembered)
-        has_doubt = was_private or decision.go_sum is GoSumState.UNREAD
+        has_doubt = was_private or current_decision().suspects_path(path)
         return self.suspected.allows(path, has_other_doubt=has_doubt, has_own_proxies=bool(decision.proxies))
 
     def is_only_suspected(self, path: str) -> bool:
@@ -782,16 +789,3 @@ def _decision_for(path: str) -> PrivacyDecision:
 
 def _applying(decision: PrivacyDecision) -> AbstractContextManager[None]:
     return using_context(current_context()._replace(privacy=decision))
-
-
-def read_saved_lists(data: Path) -> tuple[PrivateLists, ...]:
-    """Return the client lists that earlier runs have saved. Raises BrokenFile."""
-    file = StateFile(data, DeclaredFile.PRIVATE)
-    saved = file.load(_parse_lists)
-    if file.damage is not None:
-        raise file.damage
-    return saved or ()
-
-
-def _parse_lists(saved: Any) -> tuple[PrivateLists, ...]:
-    return tuple(map(PrivateLists.from_json, saved))

@@ -1,12 +1,13 @@
 """Decides which possibly private paths stay out of the public swarm. Teams are not affected.
 
 A build with a corporate proxy and a complete go.sum needs no GOPRIVATE, so no pattern protects its private paths. A
-path is *suspected* if one of these holds. All but the last are saved in DATA/suspected.json.
+path is *suspected* if one of these holds. The first three are saved in DATA/suspected.json.
 
 - It has the owner of a project that needs it, of that project's Git remote, or of a module that `go` has cloned.
 - A project mentions its owner beside GOPRIVATE.
 - It was withheld when a client requested it, and the node could not inspect that client.
 - An earlier command's pattern matched it.
+- A command such as `go get` is searching for it, and it has one of those owners.
 
 A confirmation does not end the suspicion. For a path that peers may otherwise see, the first matching row wins:
 

@@ -207,11 +207,12 @@ class App:
             searches = self._searches
             proxy = self._apis.module_proxy
             launcher_lists = access.session.private if access.session else ()
+            suspects = access.session.suspects if access.session else None
             go_sum = access.go_sum_state(route.key if isinstance(route, FileRoute) else None)
             is_download = isinstance(route, FileRoute) and not cached_only and access.downloads_as_public(route.key)
             with (
                 self._privacy.serving(
-                    module_path(route), access.private, launcher_lists, go_sum, is_download=is_download
+                    module_path(route), access.private, launcher_lists, go_sum, suspects, is_download=is_download
                 ),
                 searches.handling(route, access.session, request.client, proxy.is_package_path, proxy.find_copy),
             ):

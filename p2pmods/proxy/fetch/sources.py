@@ -6,6 +6,7 @@ import math
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from p2pmods.base.concurrency.waiting_clients import has_waiting_client
 from p2pmods.base.errors import SourceError
 from p2pmods.proxy.ingest.fetch_result import FetchResult
 
@@ -14,7 +15,7 @@ if TYPE_CHECKING:
 
     from p2pmods.base.concurrency.singleflight import SharedWork
     from p2pmods.base.concurrency.supervision import Tasks
-    from p2pmods.go.gomod.module import FileKey
+    from p2pmods.go.gomod.module import FileKey, FileKind
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.proxy.fetch.cache_contents import LocalFiles
     from p2pmods.proxy.fetch.delta import Deltas
@@ -47,6 +48,18 @@ class Peers:
     metadata_cache: PeerMetadataCache
     delay_account: DelayAccount
     blind_lookups: BlindLookups
+
+    async def versions(self, path: str, kind: FileKind, query: str | None) -> list[str]:
+        """Return the versions that peers have. The public swarm must first prove that a suspected path is public."""
+        was_suspected = self.blind_lookups.is_only_suspected(path)
+        found = await self.fetcher.versions(path, kind, query)
+        public = next((mesh for mesh in self.fetcher.meshes() if mesh.policy.is_public), None)
+        if found or public is None or not (was_suspected and has_waiting_client()):
+            return found
+        is_suspected = self.blind_lookups.is_only_suspected(path)  # Another request may have ended that meanwhile.
+        if is_suspected and not await self.blind_lookups.is_public(public, path):
+            return found
+        return await self.fetcher.versions(path, kind, query)
 
 
 @dataclass(slots=True, kw_only=True)

@@ -532,7 +532,7 @@ class VersionLists:
             if self._peers is not None:
                 found = await self._peers.private_modules.versions(path, kind, query)
             if found is None and self._peers is not None and is_outage:
-                found = await self._peers.fetcher.versions(path, kind, query)
+                found = await self._peers.versions(path, kind, query)
             versions = [*(found or ())]
             for source in self._optional:
                 if source.covers(path):

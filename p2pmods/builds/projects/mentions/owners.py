@@ -61,6 +61,16 @@ OPEN_DOMAINS: Final = frozenset(map(domain_of, OPEN_HOSTS))
 
 
 @dataclass(frozen=True, slots=True)
+class Owners:
+    """Matches the paths that have one of these owners."""
+
+    names: frozenset[str]
+
+    def matches(self, path: str) -> bool:
+        return owner_of(path) in self.names
+
+
+@dataclass(frozen=True, slots=True)
 class Mentions:
     """What a search has found, in lowercase. Unless it `is_complete`, some files were not searched.
 

@@ -10,12 +10,12 @@ from itertools import filterfalse
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from p2pmods.base.errors import StoreError
+from p2pmods.base.errors import StoreError, UserError
 from p2pmods.builds.projects.git.location import locate
 from p2pmods.builds.projects.go_cache.known_caches import caches_of
 from p2pmods.builds.projects.known.privacy_hints import Search, read_hints
 from p2pmods.builds.projects.known.registry import has_proxy
-from p2pmods.builds.projects.mentions.owners import owner_of
+from p2pmods.builds.projects.mentions.owners import Owners, owner_of
 from p2pmods.builds.projects.mentions.tree_search import FOR_COMMAND, FOR_POLL, FULL, search_trees, tops_of
 from p2pmods.builds.projects.review.cached_copies import CachedCopies
 from p2pmods.builds.projects.review.path_facts import FactFinder, Usage, paths_of, usages_of
@@ -23,6 +23,7 @@ from p2pmods.builds.projects.review.path_review import Reason, decide
 from p2pmods.config.values.private_lists import PrivateLists, orders_of
 from p2pmods.config.values.proxy_order import UPSTREAM, ProxyOrder
 from p2pmods.config.values.team_patterns import split_patterns, subtract_patterns
+from p2pmods.go.gocmd.project import find_go_files
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.store.trust.evidence import SourceKind
@@ -137,11 +138,13 @@ class PathReviewer:
 
     def keep_private(
         self, directory: str, paths: Iterable[str], private: Sequence[PrivateLists], *, may_wait: bool = False
-    ) -> None:
+    ) -> Owners:
         """Hide from peers and lookups those `paths` of a command that only its project calls private.
 
         Its request would otherwise make them public, just because the user has once bypassed the Makefile. Unless the
         command `may_wait`, only the files nearest to `directory` add to what earlier searches have found.
+
+        Return the owners of those paths and the related owners, since their new modules may be private too.
         """
         known = self._projects.find(directory)
         named, others = self._split(paths, private)
@@ -151,17 +154,20 @@ class PathReviewer:
         hidden |= self._mentioned(Path(directory), known, usage, may_wait=may_wait)
         if hidden:
             self._privacy.withhold_firmly(hidden)
-        self.suspect_related(directory, others)
+        return Owners(self.suspect_related(directory, others).union(map(owner_of, hidden)))
 
-    def suspect_related(self, directory: str, paths: Iterable[str]) -> None:
+    def suspect_related(self, directory: str, paths: Iterable[str]) -> frozenset[str]:
         """Keep from the public swarm those `paths` of a command that have the owner of its project or of a clone.
 
-        This is quick, and needs no known project, so it can come before the command's first request.
+        This is quick, and needs no known project, so it can come before the command's first request. Return
+        those owners.
         """
         known = self._projects.find(directory)
-        owners = read_hints(Path(directory), locate(directory)).owners.union(known.hints.owners if known else ())
+        hints = read_hints(Path(directory), locate(directory, [_find_project(directory)]))
+        owners = hints.owners.union(known.hints.owners if known else ())
         owners |= self._copies([known] if known else []).cloned_owners
         self._privacy.suspected.add({path for path in paths if owner_of(path) in owners})
+        return owners
 
     def _suspect(self, facts: Mapping[str, PathFacts]) -> Mapping[str, PathFacts]:
         """Keep from the public swarm the paths that `facts` point to, and return `facts`."""
@@ -354,6 +360,13 @@ class PathReviewer:
 
     def _copies(self, projects: Iterable[KnownProject]) -> CachedCopies:
         return CachedCopies(caches_of(projects, self._default_cache))
+
+
+def _find_project(directory: str) -> GoFiles | None:
+    """Return a project's files. A workspace often has no go.mod of its own, and its owners are its modules'."""
+    with suppress(UserError):  # `go` cannot read that go.work either.
+        return find_go_files(Path(directory), {"GOWORK": "auto"})
+    return None
 
 
 def _uncached_requirements(project: Project, copies: CachedCopies) -> set[str]:
