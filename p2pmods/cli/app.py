@@ -36,6 +36,7 @@ COMMANDS: Final = (
         "Import modules from a directory, a USB drive or a bucket.",
         context_settings={"obj": lambda url: import_module("p2pmods.features.buckets.commands").BucketSource(url)},
     ),
+    LazyCommand("nearby", "sharing.nearby.nearby", "Share public modules with anyone on this network for 12 hours."),
     LazyCommand("share", "features.workshops.commands.share", "Serve modules to machines that do not have p2pmods."),
     LazyCommand("publish", "sharing.publish.publish", "Publish a version of a private module to your team."),
     LazyCommand("pause", "sharing.peers_offered_pause.pause", "Pause uploads to peers."),
@@ -129,7 +130,7 @@ COMMANDS: Final = (
 )
 # The sections of `--help`, and those that `help --all` adds. Every command is in one of them.
 SECTIONS: Final = {
-    "Get started": ("on", "team", "join", "share", "status", "open", "doctor"),
+    "Get started": ("on", "team", "join", "nearby", "share", "status", "open", "doctor"),
     "Build": ("projects", "run", "get", "check", "why", "publish"),
     "Manage": ("stop", "off", "config", "clean", "uninstall", "help"),
 }
@@ -172,6 +173,7 @@ def app(ctx: click.Context, version: bool, licenses: bool) -> None:
       p2pmods on                     # try it alone, closed to the LAN
       p2pmods team create office     # share modules with a team
       p2pmods join INVITE            # set up each teammate's machine
+      p2pmods nearby                 # share at a conference
       p2pmods share                  # serve a class that has only Go
       p2pmods help --all             # list every command
     """

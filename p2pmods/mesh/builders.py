@@ -68,6 +68,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.discovery.discovery import Dial
     from p2pmods.mesh.discovery.interfaces import LocalAddresses
     from p2pmods.mesh.limits import MeshLimits
+    from p2pmods.mesh.links.confinement import Confinement
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.membership.machine_names import MachineNames
     from p2pmods.mesh.messages import RouteStatus
@@ -91,13 +92,15 @@ class MeshStart:
 
     `ports` are the preferred peer ports (see `open_sockets`). `may_wait_for_peers` says whether the first download
     may wait briefly for other nodes to appear; it is False in CI. `started_at` is when the process started, on trio's
-    clock. `sockets`, if given, are used instead of opening a port.
+    clock. `sockets`, if given, are used instead of opening a port. `confinement` limits the mesh to one
+    network, whose peers it does not save.
     """
 
     ports: Sequence[int]
     may_wait_for_peers: bool
     started_at: float
     sockets: Sockets | None = None
+    confinement: Confinement | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -394,16 +397,25 @@ def build_discovery(
 ) -> tuple[Discovery, Mdns | None]:
     """Build discovery, and its mDNS client if that is enabled. The `mdns` setting controls DNS SRV lookups too."""
     settings, tag, node_id = inputs.settings, inputs.swarm.discovery_tag, links.node_id
-    sources = AddressSources(settings.peers, KnownPeers(settings.data, tag))
+    confinement = inputs.start.confinement
+    if confinement is None:
+        sources = AddressSources(settings.peers, KnownPeers(settings.data, tag))
+    else:
+        sources = AddressSources(settings.peers, may_resolve=confinement.is_open)
     mdns = None
     if settings.mdns:
         if settings.swarm.team_id:  # Its members find each other whatever secret they have.
             tag = entrance(inputs.swarm.name, settings.swarm.team_id).discovery_tag
         # `on_goodbye` is bound late, because discovery needs the channel of hints from `mdns`.
         mdns = Mdns(
-            node_id, tag, inputs.context.limits.discovery, on_goodbye=lambda node: discovery.note_goodbye(node)
+            node_id,
+            tag,
+            inputs.context.limits.discovery,
+            on_goodbye=lambda node: discovery.note_goodbye(node),
+            confinement=confinement,
         )
-        sources = replace(sources, hints=mdns.hints, dns_lookup=lookup_srv_peers)
+        # The system may send a DNS query over any interface.
+        sources = replace(sources, hints=mdns.hints, dns_lookup=None if confinement else lookup_srv_peers)
     policy = inputs.policy
     redial = RedialRules(
         is_member=policy.access.is_member,

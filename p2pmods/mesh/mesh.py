@@ -99,7 +99,10 @@ class Mesh:
         self.key_cloned = trio.Event()  # set when another running node turns out to have the same key
         # Called with the address of a node that would not link to this one, as if the two had different secrets.
         self.on_other_secret: Listeners[[Address]] = Listeners()
-        self.sockets = start.sockets or open_sockets(settings.peer_listen, settings.data, start.ports)
+        self.confinement = start.confinement
+        self.sockets = start.sockets or open_sockets(
+            settings.peer_listen, settings.data, start.ports, self.confinement
+        )
         self._build(MeshInputs(swarm, key, store, policy, settings, start, context, entropy, now), relayed)
         self.sumdb_peers = SumdbPeers(self.links, self.lookups, self.bans.homes, context.answer_sumdb, policy)
         self._publish_addresses(self._read_local_addresses())
@@ -118,6 +121,7 @@ class Mesh:
             may_dial=lambda endpoint: membership.address_check.may_dial(endpoint),
             introduce=lambda node: membership.introductions.ask(node),
             is_probed=lambda node: membership.swim.machine.member_state(node) is MemberState.ALIVE,
+            confinement=self.confinement,
         )
         self.links = Links(
             self.swarm,
@@ -357,7 +361,8 @@ class Mesh:
 
     def _read_local_addresses(self) -> int:
         """Update `local_addresses` from this machine's interfaces, and return the flags for the node's record."""
-        self.local_addresses, flags = read_local_addresses(self._settings.peer_listen, self.sockets.port)
+        index = None if self.confinement is None else self.confinement.index
+        self.local_addresses, flags = read_local_addresses(self._settings.peer_listen, self.sockets.port, index)
         return flags
 
     def is_on_local_subnet(self, node: str) -> bool:

@@ -58,6 +58,8 @@ def mesh_problem(config: Config, memberships: Memberships | None = None) -> Prob
         return problem_of(error) if config.swarm.secret is None else None
     if memberships.teams:
         return None
+    if memberships.nearby is not None and not memberships.public:
+        return Problem("sharing nearby is suspended", f"to share here, run `{suggest('nearby')}`", Code.TURNED_OFF)
     if problem := memberships.unset_team:
         return problem
     advice = f"create a team with `{suggest('team create NAME')}`, or join one"

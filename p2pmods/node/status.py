@@ -90,6 +90,8 @@ class StatusReporter:
                 "failure": sumdb.failure,
             },
         }
+        if (nearby := core.swarms.nearby()["nearby"]) is not None:
+            report["nearby"] = nearby
         if (bucket := self.sharing.bucket_report()) is not None:
             report["bucket"] = bucket
         if (https := self.api.server.https) is not None:

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from p2pmods.go.gomod.module import FileKey
     from p2pmods.mesh.discovery.bind_peer_port import Sockets
     from p2pmods.mesh.limits import MeshLimits
+    from p2pmods.mesh.links.confinement import Confinement
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.sources.sumdb_client.interface import SumdbClient
     from p2pmods.sources.upstream.goproxy_list import Upstream
@@ -60,7 +61,9 @@ class SwarmRunner:
         on_new_mesh: Callable[[SwarmRunner], None],
         limits: MeshLimits,
         sockets: Sockets | None = None,
+        confinement: Confinement | None = None,
     ) -> None:
+        self.confinement = confinement
         self.setting = config.swarm
         self.policy = policy
         self.config = config
@@ -96,7 +99,13 @@ class SwarmRunner:
     def _new_mesh(self, sockets: Sockets | None = None) -> Mesh:
         config, parts = self.config, self._parts
         started = trio.current_time() - (time.monotonic() - PROCESS_START)
-        start = MeshStart(self._ports, may_wait_for_peers=not parts.is_ci, started_at=started, sockets=sockets)
+        start = MeshStart(
+            self._ports,
+            may_wait_for_peers=not parts.is_ci,
+            started_at=started,
+            sockets=sockets,
+            confinement=self.confinement,
+        )
         swarm = swarm_identity(config.swarm)
         mesh = Mesh(swarm, parts.key.private, parts.store, self.policy, config, start, self._context, parts.relayed)
         for serve in parts.services:
@@ -137,7 +146,8 @@ class SwarmRunner:
 
     async def stop(self) -> None:
         """Leave the swarm gracefully, and wait for `run` to return."""
-        await self.graceful_leave()
+        if self.confinement is None or self.confinement.is_open():
+            await self.graceful_leave()
         self._scope.cancel()
         await self._stopped.wait()
 

@@ -63,6 +63,7 @@ from p2pmods.node.mesh_parts import (
     mesh_problem,
     swarm_identity,
 )
+from p2pmods.node.nearby import NearbySharing
 from p2pmods.store.datadir.fs import make_directories, remove_tree
 from p2pmods.store.datadir.identity_file import saved_node_id
 
@@ -72,15 +73,17 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.base.concurrency.supervision import Tasks
-    from p2pmods.base.reports.mesh import SwarmReport
+    from p2pmods.base.reports.mesh import NearbyResponse, SwarmReport
     from p2pmods.base.reports.rotation import RotationReport
     from p2pmods.base.reports.team import TeamReport
     from p2pmods.builds.replication.seed_queue import SeedQueue
     from p2pmods.config import Config
     from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.config.settings.rule_reloading import LiveRules
+    from p2pmods.config.state.nearby import Nearby
     from p2pmods.config.state.team_document import SavedDocument
     from p2pmods.go.gomod.module import ModuleVersion
+    from p2pmods.mesh.links.confinement import Confinement
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.team.administration import Administration
     from p2pmods.mesh.team.report import TeamView
@@ -142,6 +145,7 @@ class Swarms:
         self.commands = MeshCommands(self.meshes, network, mesh_problem(config), self._seed_queue)
         self.lock = trio.Lock()
         self.rotation = Rotation(self, config, nursery, limits)
+        self._nearby = NearbySharing(config, self.lock, nursery, self._save_nearby, self._update_nearby_mesh)
         self._policy_lock = trio.Lock()
         self._administered = AdministeredTeams(self, self.rotation, config.data, audit, nursery, self._apply_policies)
         self._administered.update(self._memberships.all_teams)
@@ -178,7 +182,7 @@ class Swarms:
 
     @property
     def is_public(self) -> bool:
-        """Whether the node is a member of the public swarm."""
+        """Whether the node is a member of the public swarm on every network."""
         config = self._config
         return self._memberships.public and config.mesh and config.sumdb is not None and not has_custom_sumdb(config)
 
@@ -296,6 +300,8 @@ class Swarms:
             for runner in self._runners:
                 await self._nursery.start(runner.run)
             await self._update_meshes()
+            if self._parts() is not None:
+                await self._nearby.resume(self._memberships)
         await self.rotation.start()
         team = self._memberships.configured
         is_job = team is not None and team.is_ci_job and not self._config.is_server  # A server may have a CI value.
@@ -349,6 +355,28 @@ class Swarms:
             await self._apply((await self._load()).with_public(is_member=True), PUBLIC_SWARM)
             return list(map(str, self._endpoints(PUBLIC_SWARM)))
 
+    def nearby(self) -> NearbyResponse:
+        report = self._nearby.report(self._memberships, self.find_mesh(PUBLIC_SWARM))
+        return {"nearby": None if self.is_public else report, "permanent": self.is_public}
+
+    async def start_nearby(self, seconds: float, address: Address | None) -> None:
+        """Join the public swarm on this network, unless the node is in it permanently. Raises UserError."""
+        async with self.lock:
+            await self._load()  # It raises an error if the saved choice is unknown.
+            if not self.is_public:
+                await self._nearby.start(seconds, address)
+
+    async def stop_nearby(self) -> None:
+        async with self.lock:
+            if self._memberships.nearby is not None:
+                await self._apply(replace(await self._load(), nearby=None))
+
+    async def _save_nearby(self, nearby: Nearby | None) -> None:
+        await self._save(replace(await self._load(), nearby=nearby))
+
+    async def _update_nearby_mesh(self) -> None:
+        await self._update_meshes(PUBLIC_SWARM)
+
     async def leave(self, name: str, *, is_uninstalling: bool = False) -> bool:
         """Leave the public swarm, or leave a joined team and delete its secret. Raises UserError.
 
@@ -371,7 +399,7 @@ class Swarms:
                 return True
             if name == PUBLIC_SWARM.name:
                 await self._apply(memberships.with_public(is_member=False))
-                return memberships.public
+                return memberships.public or memberships.nearby is not None
             if name not in memberships.joined:
                 return False
             team = memberships.teams[name].setting
@@ -508,13 +536,14 @@ class Swarms:
             if self._parts() is not None and mesh_problem(self._config, memberships) is None:
                 await load_in_thread()
             await self._save(memberships)
-            await self._update_meshes(required)
+            with self._nearby.ending(when=memberships.nearby is None):
+                await self._update_meshes(required)
 
     def _wanted(self) -> dict[SwarmSetting, PrivateSwarm | None]:
         """Return the swarms that should have a mesh, starting with the main port's. The public swarm maps to None."""
         configured = self._memberships.configured
         wanted: dict[SwarmSetting, PrivateSwarm | None] = {configured.setting: configured} if configured else {}
-        if self.is_public:
+        if self.is_public or self._nearby.guard is not None:
             wanted[PUBLIC_SWARM] = None
         return wanted | {team.setting: team for team in self._memberships.teams.values()}
 
@@ -537,9 +566,12 @@ class Swarms:
 
         The `peers` setting is for the swarm that has the main port, or for all swarms if the node has left that one.
         """
+        if swarm == PUBLIC_SWARM and not self.is_public:
+            return self._nearby.addresses
         wanted, main = self._wanted(), self._main_swarm()
+        has_left_main = not self.is_public if main == PUBLIC_SWARM else main not in wanted
         invited = () if (team := wanted.get(swarm)) is None else team.peers
-        return (*self._config.peers, *invited) if swarm == main or main not in wanted else invited
+        return (*self._config.peers, *invited) if swarm == main or has_left_main else invited
 
     def _mesh_config(self, swarm: SwarmSetting) -> tuple[Config, Sequence[int]]:
         """Return the settings and the preferred ports for the mesh of `swarm`, and create its directory.
@@ -575,6 +607,7 @@ class Swarms:
             swarm = runner.setting
             if swarm in wanted:
                 is_current = set(runner.config.peers) >= set(self._initial_peers(swarm))
+                is_current &= runner.confinement is self._confinement(swarm)
             else:
                 is_current = swarm in self._successors and self.team(swarm.name) is not None
             if not is_current:
@@ -590,6 +623,9 @@ class Swarms:
                 failure = error if swarm == required else failure
         if failure is not None:
             raise failure
+
+    def _confinement(self, swarm: SwarmSetting) -> Confinement | None:
+        return self._nearby.guard if swarm == PUBLIC_SWARM and not self.is_public else None
 
     async def _inherit_known_peers(self, swarm: SwarmSetting) -> None:
         """Let an administered team's new mesh dial the members of the old one, which then get the new secret."""
@@ -633,7 +669,9 @@ class Swarms:
                 sockets = old.sockets.duplicate()
             old.stop_listening()
         try:
-            runner = runner_class(config, parts, policy, ports, self._on_new_mesh, self._limits, sockets)
+            runner = runner_class(
+                config, parts, policy, ports, self._on_new_mesh, self._limits, sockets, self._confinement(swarm)
+            )
         except OSError as error:
             if sockets is not None:
                 sockets.close()
@@ -695,6 +733,7 @@ class Swarms:
         """Close the sockets of all meshes, including one that was built but never ran."""
         for mesh in self.meshes():
             mesh.sockets.close()
+        self._nearby.close()
 
 
 def _endpoints_in(swarm: SwarmSetting, addresses: LocalAddresses) -> Sequence[Endpoint]:

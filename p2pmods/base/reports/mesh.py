@@ -101,6 +101,23 @@ class SwarmReport(RosterReport):
     membership: NotRequired[MembershipReport]  # only in a team with an administrator
 
 
+class NearbyReport(TypedDict):
+    """The limited membership of the public swarm that `p2pmods nearby` starts."""
+
+    active: bool  # False while it is suspended
+    until: float  # the Unix time at which it ends
+    interface: str | None  # None while it is suspended
+    address: str | None  # the node that the user has named
+    peers: int  # connected now
+
+
+class NearbyResponse(TypedDict):
+    """The response to each method of `nearby`."""
+
+    nearby: NearbyReport | None
+    permanent: bool  # whether the node is in the public swarm on every network instead
+
+
 class PeersReport(TypedDict):
     """`peers --json`."""
 

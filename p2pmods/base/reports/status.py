@@ -11,7 +11,7 @@ from p2pmods.base.reports.alarms import AlarmSummary
 from p2pmods.base.reports.build_cache import BuildCacheReport, BuildCacheTraffic
 from p2pmods.base.reports.cli_json_output import SettingReport
 from p2pmods.base.reports.common import TrafficReport
-from p2pmods.base.reports.mesh import MeshReport, PeerSummary, SwarmReport
+from p2pmods.base.reports.mesh import MeshReport, NearbyReport, PeerSummary, SwarmReport
 from p2pmods.base.reports.modules import RulesReport
 from p2pmods.base.reports.projects import ProjectsSummary
 from p2pmods.base.reports.refusals import RefusedVersion
@@ -225,6 +225,7 @@ class SettingsReport(TypedDict, total=False):
     module_cache: bool  # whether the node may use Go's module cache
     detects_metered: bool  # whether `metered` is left to detection
     invite_addresses: list[str]  # the peer addresses that only invites list
+    allows_nearby: NotRequired[bool]
     unset_team: str  # why the node stays out of the public swarm although no team is set, with a hint; or empty
 
 
@@ -297,6 +298,7 @@ class StatusReport(TypedDict):
     build_cache: NotRequired[BuildCacheReport]  # only while the shared build cache is on
     projects: NotRequired[ProjectsSummary]
     settings: NotRequired[SettingsReport]
+    nearby: NotRequired[NearbyReport]  # only until it ends
     open_to: NotRequired[list[str]]  # describes the clients other than peers and this machine's own commands
     go: NotRequired[GoReport]  # as the node sees it; `status --json` also considers the variables of its own shell
     verdict: NotRequired[VerdictReport]  # likewise

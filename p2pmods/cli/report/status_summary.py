@@ -16,6 +16,7 @@ from p2pmods.cli.report.mesh import (
     teammates_text,
     uploads_text,
 )
+from p2pmods.cli.report.nearby import nearby_texts
 from p2pmods.cli.report.projects import gap_texts, notice_lines, projects_text
 from p2pmods.cli.report.vanished import vanished_lines
 from p2pmods.cli.terminal.module_counts import join_with_and
@@ -33,6 +34,7 @@ from p2pmods.cli.terminal.output import (
 from p2pmods.config.values.team_patterns import subtract_patterns
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.git_hosts import host_text
+from p2pmods.node.control.nearby_report import nearby_advice
 from p2pmods.node.control.outage import abridged, names_by_readiness
 from p2pmods.node.control.verdict import shared_patterns, teams
 
@@ -72,6 +74,7 @@ def summary_lines(report: StatusReport, next_step: str, git_hosts: Sequence[GitH
         *_private_rows(report),
         *git_host_rows(git_hosts),
         *labeled("LAN", _lan_texts(report)),
+        *nearby_rows(report),
         *([("Uploads", uploads_text(report["mesh"]))] if limits_uploads else []),
         *project_rows(report),
         ("Cache", _cache_text(report)),
@@ -82,6 +85,7 @@ def summary_lines(report: StatusReport, next_step: str, git_hosts: Sequence[GitH
     problems = problem_lines(verdict["attention"][:MAX_PROBLEMS])
     if (more := len(verdict["attention"]) - MAX_PROBLEMS) > 0:
         problems.append(f"Run `{suggest('status --verbose')}` to see {plural(more, 'more problem')}.")
+    problems += hint_lines(nearby_advice(report))
     problems += docker_hints(report)
     problems += notice_lines(report.get("notices", [])[:1])  # The row on the projects counts the others.
     footer = ["", *problems] if problems else []
@@ -125,6 +129,12 @@ def project_rows(report: StatusReport) -> list[tuple[str, str]]:
     if len(gaps) > MAX_GAPS:
         texts.append(f"run `{suggest('projects')}` to see what else is missing")
     return labeled("Projects", texts)
+
+
+def nearby_rows(report: StatusReport) -> list[tuple[str, str]]:
+    """Return the rows on `p2pmods nearby`, until it ends."""
+    nearby = report.get("nearby")
+    return labeled("Nearby", nearby_texts(nearby, is_running=report["api"] is not None)) if nearby else []
 
 
 def node_text(report: StatusReport) -> str:
@@ -263,6 +273,8 @@ def _lan_texts(report: StatusReport) -> list[str]:
     is_open = len(teams(swarms)) < len(swarms)
     when = " while the node runs" if report["api"] is None else ""
     clients = [f"open to {printable(who, 300)}{when}" for who in report.get("open_to", [])]
+    if "nearby" in report and report["nearby"]["active"]:
+        return clients
     if report["api"] is None:
         if is_open or not swarms:
             return [f"open to any machine{when}", *clients] if is_open else clients or ["nothing is shared"]

@@ -29,6 +29,7 @@ from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.state_files import BrokenFile, read_json
 from p2pmods.config.state.data_directory import make_data_directory
 from p2pmods.config.state.declared_files import DeclaredFile
+from p2pmods.config.state.nearby import Nearby
 from p2pmods.config.state.secret_files import write_private_json
 from p2pmods.config.values.team_patterns import NO_PATTERNS, check_patterns, overbroad_pattern_error
 from p2pmods.config.values.tickets import Ticket
@@ -307,6 +308,8 @@ class Memberships:
     `setting_team` names the team that the setting had when a node last ran with one. It keeps a node that starts
     without the setting out of the public swarm. It is "" once the user has rejoined that, and None if there was no
     such team.
+
+    `nearby` is a limited membership of the public swarm. It has no effect while `public` is true.
     """
 
     setting: SwarmSetting = PUBLIC_SWARM
@@ -315,6 +318,7 @@ class Memberships:
     successor: bytes | None = field(default=None, repr=False)
     replaced: tuple[str, ...] = ()
     setting_team: str | None = None
+    nearby: Nearby | None = None
     is_public_set: bool = field(default=False, compare=False)  # whether the setting is `public` explicitly
 
     @property
@@ -380,11 +384,11 @@ class Memberships:
         """Return the memberships after joining or leaving the public swarm.
 
         Rejoining only cancels the earlier choice, so that a team that is put in the setting later still replaces
-        the public swarm.
+        the public swarm. Either choice ends `nearby`.
         """
         if is_member and self.setting.secret is None:
-            return replace(self, public_choice=None, setting_team=self.setting_team and "")
-        return replace(self, public_choice=is_member)
+            return replace(self, public_choice=None, setting_team=self.setting_team and "", nearby=None)
+        return replace(self, public_choice=is_member, nearby=None)
 
     def with_team(self, new: PrivateSwarm) -> Memberships:
         """Return the memberships after joining `new`.
@@ -446,6 +450,8 @@ class Memberships:
             table["public"] = self.public_choice
         if self.setting_team is not None:
             table["setting_team"] = self.setting_team
+        if self.nearby is not None:
+            table["nearby"] = self.nearby.to_json()
         if self.successor is not None:
             table["rotated"] = {"secret": self.successor.hex(), "replaces": self.replaced}
         try:
@@ -469,7 +475,8 @@ class Memberships:
             if (name := table.get("setting_team")) not in (None, "") and not _is_team_name(name):
                 raise ValueError("invalid team name")
             rotated = _parse_rotated(table.get("rotated"))
-            return cls(setting, {team.name: team for team in teams}, public, *rotated, name)
+            nearby = Nearby.from_json(table.get("nearby"))
+            return cls(setting, {team.name: team for team in teams}, public, *rotated, name, nearby)
 
         hint = "delete it, then join your teams again"
         saved = read_json(data / FILE_NAME, MAX_FILE_SIZE, parse, hint=hint) or cls(setting)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import socket
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
@@ -13,6 +14,7 @@ from p2pmods.base.util.addresses import parse_ip
 from p2pmods.config.state.declared_files import DeclaredFile
 from p2pmods.config.state.saved_port import read_port
 from p2pmods.config.values.values import PEER_PORT, Address
+from p2pmods.mesh.links.confinement import ConfinedSocket, Confinement
 from p2pmods.store.datadir import fs
 
 if TYPE_CHECKING:
@@ -50,26 +52,28 @@ class Sockets:
             sock.close()
 
 
-def open_sockets(listen: Address | None, data: Path, ports: Sequence[int] = (PEER_PORT,)) -> Sockets:
+def open_sockets(
+    listen: Address | None, data: Path, ports: Sequence[int] = (PEER_PORT,), confinement: Confinement | None = None
+) -> Sockets:
     """Open the peer sockets on the configured address, or on all interfaces if `listen` is None.
 
     Without a configured port, try the previous run's port, then `ports` (only if `listen` is None), and then any free
     port. Raise CannotListenForPeers on failure.
     """
     if listen is not None and listen.port:
-        return _open(listen.host, listen.port)
+        return _open(listen.host, listen.port, confinement)
     host = listen.host if listen is not None else ""
     with contextlib.suppress(CannotListenForPeers):
         if saved := read_port(data / PORT_FILE):
-            return _open(host, saved)
+            return _open(host, saved, confinement)
     for port in ports if listen is None else ():
         with contextlib.suppress(CannotListenForPeers):
-            sockets = _open(host, port)
+            sockets = _open(host, port, confinement)
             save_port(data, sockets.port)
             return sockets
     for attempt in range(MAX_BIND_ATTEMPTS):
         try:
-            sockets = _open(host, 0)
+            sockets = _open(host, 0, confinement)
         except CannotListenForPeers:
             if attempt == MAX_BIND_ATTEMPTS - 1:
                 raise
@@ -79,7 +83,7 @@ def open_sockets(listen: Address | None, data: Path, ports: Sequence[int] = (PEE
     raise AssertionError
 
 
-def _open(host: str, port: int) -> Sockets:
+def _open(host: str, port: int, confinement: Confinement | None) -> Sockets:
     """Bind TCP and UDP sockets. An empty host means both IPv4 and IPv6, and a failure of IPv6 is ignored."""
     # peers are other machines, and links are authenticated
     hosts = [host] if host else ["0.0.0.0", "::"]  # noqa: S104
@@ -88,13 +92,14 @@ def _open(host: str, port: int) -> Sockets:
     for bind_host in hosts:
         try:
             with contextlib.ExitStack() as stack:
-                stream = stack.enter_context(_bind(bind_host, port, socket.SOCK_STREAM))
+                stream = stack.enter_context(_bind(bind_host, port, socket.SOCK_STREAM, confinement))
                 port = stream.getsockname()[1]
-                datagram = stack.enter_context(_bind(bind_host, port, socket.SOCK_DGRAM))
+                datagram = stack.enter_context(_bind(bind_host, port, socket.SOCK_DGRAM, confinement))
                 stream.listen(BACKLOG)
                 stack.pop_all()
         except OSError as error:
-            if tcp:
+            is_ipv6_only = confinement is not None and error.errno == errno.EADDRNOTAVAIL and bind_host != hosts[-1]
+            if tcp or is_ipv6_only:
                 continue
             address = f"{bind_host}:{port}" if port else bind_host
             raise CannotListenForPeers(
@@ -102,11 +107,11 @@ def _open(host: str, port: int) -> Sockets:
                 f"\nhint: choose another address with `{suggest('config set peer_listen HOST:PORT')}`"
             ) from error
         tcp.append(stream)
-        udp.append(datagram)
+        udp.append(datagram if confinement is None else ConfinedSocket.take_over(datagram, confinement))
     return Sockets(port, tuple(tcp), tuple(udp))
 
 
-def _bind(host: str, port: int, kind: socket.SocketKind) -> socket.socket:
+def _bind(host: str, port: int, kind: socket.SocketKind, confinement: Confinement | None) -> socket.socket:
     address = str(parse_ip(host) or socket.gethostbyname(host))
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     sock = socket.socket(family, kind)
@@ -116,7 +121,12 @@ def _bind(host: str, port: int, kind: socket.SocketKind) -> socket.socket:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         if kind == socket.SOCK_STREAM:
             _reuse(sock)
-        sock.bind((address, port))
+        if confinement is not None and address in ("0.0.0.0", "::"):  # noqa: S104
+            confinement.bind(sock, port)
+        else:
+            if confinement is not None:
+                confinement.restrict(sock)
+            sock.bind((address, port))
     except BaseException:
         sock.close()
         raise

@@ -69,6 +69,7 @@ class AddressSources:
     remembered: KnownPeers | None = None
     hints: trio.MemoryReceiveChannel[Hint] | None = None
     dns_lookup: Callable[[LocalAddresses], Awaitable[tuple[Address, ...]]] | None = None
+    may_resolve: Callable[[], bool] = lambda: True  # whether to go on looking up the names among `peers`
 
 
 @dataclass(frozen=True, slots=True)
@@ -276,7 +277,7 @@ class Discovery:
     async def _resolve_regularly(self, peer: Address) -> None:
         """Keep the candidates for a configured host name up to date. They outlast a failure of the DNS server."""
         pause = MIN_RESOLVE_INTERVAL
-        while True:
+        while self._sources.may_resolve():
             network_changed = self._network_changed
             with error_boundary("peer discovery", address=str(peer)):
                 try:

@@ -362,9 +362,16 @@ def select_addresses(interfaces: Iterable[Interface], listen_host: str, port: in
     )
 
 
-def read_local_addresses(listen: Address | None, port: int) -> tuple[LocalAddresses, int]:
-    """Return the current addresses and record flags of a node that listens on `listen` (None for all) and `port`."""
+def read_local_addresses(
+    listen: Address | None, port: int, only_index: int | None = None
+) -> tuple[LocalAddresses, int]:
+    """Return the current addresses and record flags of a node that listens on `listen` (None for all) and `port`.
+
+    With `only_index`, the node uses no other interface.
+    """
     interfaces = read_interfaces()
+    if only_index is not None:
+        interfaces = tuple(interface for interface in interfaces if interface.index == only_index)
     host = listen.host if listen is not None else ""
     return select_addresses(interfaces, host, port), record_flags(interfaces, mains=on_mains())
 

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 
     from p2pmods.mesh.discovery.interfaces import LocalAddresses
     from p2pmods.mesh.limits import DiscoveryLimits
+    from p2pmods.mesh.links.confinement import Confinement
 
 
 SERVICE: Final = "_p2pmods._tcp.local."
@@ -130,7 +131,9 @@ class MdnsSession:
         limits: DiscoveryLimits,
         *,
         announces: bool = True,
+        confinement: Confinement | None = None,
     ) -> None:
+        self._confinement = confinement
         self._limits = limits
         self._node_id = node_id
         self._tag = tag
@@ -186,17 +189,37 @@ class MdnsSession:
         instances, errors = {}, []
         for family, addresses in _socket_groups(self._local_addresses).items():
             try:
-                instance = instances[family] = AsyncZeroconf(interfaces=addresses)
+                instance = instances[family] = AsyncZeroconf(zc=self._new_zeroconf(addresses))
             except (OSError, RuntimeError) as error:
                 errors.append(error)
                 continue
             stack.push_async_callback(instance.async_close)
             await instance.zeroconf.async_wait_for_start()
+            if self._confinement is not None:  # The library listens on all interfaces.
+                for reader in instance.zeroconf.engine.readers:
+                    self._confinement.restrict(reader.sock)
         # An adapter with only IPv6 often leads nowhere, so it must not hide a failure of IPv4.
         if errors and "IPv4" not in instances:
             raise errors[0]
         _check_senders(instances.values(), self._local_addresses)
         return instances
+
+    def _new_zeroconf(self, addresses: list[str]) -> Zeroconf:
+        from zeroconf import Zeroconf
+
+        may_send_to = self._may_send_to
+
+        class Confined(Zeroconf):
+            def async_send(self, out: Any, addr: str | None = None, *arguments: Any, **keywords: Any) -> None:
+                if may_send_to(addr):
+                    super().async_send(out, addr, *arguments, **keywords)
+
+        return (Zeroconf if self._confinement is None else Confined)(interfaces=addresses)
+
+    def _may_send_to(self, host: str | None) -> bool:
+        """Return whether a confined session may send to `host`, or to the multicast group if that is None."""
+        is_local = host is None or self._local_addresses.is_on_local_subnet(host.removeprefix("::ffff:"))
+        return is_local and self._confinement is not None and self._confinement.is_open()
 
     async def _serve(self, instances: Mapping[str, AsyncZeroconf]) -> None:
         """Announce and browse until the session is stopped, or the network needs other instances."""
@@ -380,7 +403,9 @@ class Mdns:
         limits: DiscoveryLimits,
         *,
         on_goodbye: Callable[[str], None] = lambda _node: None,
+        confinement: Confinement | None = None,
     ) -> None:
+        self._confinement = confinement
         self._limits = limits
         self._node_id = node_id
         self._tag = tag
@@ -446,7 +471,13 @@ class Mdns:
         )
         try:
             session = self._session = MdnsSession(
-                self._node_id, self._tag, local_addresses, bridge, self._limits, announces=self._effort.announces
+                self._node_id,
+                self._tag,
+                local_addresses,
+                bridge,
+                self._limits,
+                announces=self._effort.announces,
+                confinement=self._confinement,
             )
         except OSError as error:
             return str(error)

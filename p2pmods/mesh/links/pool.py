@@ -20,6 +20,7 @@ from p2pmods.base.util.listeners import Listeners
 from p2pmods.mesh.links.adaptive_timeout import LATE_RESPONSE_TIMEOUT, AdaptiveTimeout
 from p2pmods.mesh.links.admission import Admission, LinkTable
 from p2pmods.mesh.links.clearance import names_no_module
+from p2pmods.mesh.links.confinement import ConfinedSocket, Confinement
 from p2pmods.mesh.links.connection import Link
 from p2pmods.mesh.links.dialer import Dialer
 from p2pmods.mesh.links.response import PeerResponse, RetryOnNewLink
@@ -85,6 +86,7 @@ class LinkRules:
     introduce: Callable[[str], Awaitable[None]]  # has an unreachable node dial this one, or raises PeerError
     is_probed: Callable[[str], bool]  # whether failure detection finds a peer alive, so that rare pings are enough
     is_tunnel: Callable[[str], bool]  # whether a local address is a VPN's, whose links never replace one on the LAN
+    confinement: Confinement | None = None
 
 
 async def _allow_any(_endpoint: Endpoint) -> bool:
@@ -485,7 +487,7 @@ class Links:
         if not self.table.has_capacity():
             raise PeerError(expect or str(endpoint), "this node has reached its connection limit")
         try:
-            sock = await connect(endpoint)
+            sock = await connect(endpoint, self.rules.confinement)
         except OSError as error:
             raise PeerError(expect or str(endpoint), describe_connection_error(error)) from error
         self._dialed += 1
@@ -528,6 +530,8 @@ class Links:
 
     def _on_accepted(self, sock: socket.socket, host: str) -> None:
         self._accepted += 1
+        if self.rules.confinement is not None:
+            sock = ConfinedSocket.take_over(sock, self.rules.confinement)
         if not self._admission.has_capacity(host):
             self._rejected += 1
             sock.close()

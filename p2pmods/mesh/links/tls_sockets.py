@@ -20,6 +20,7 @@ import trio
 
 from p2pmods.base.errors import MalformedData, PeerError, printable
 from p2pmods.base.system.windows import winsock_message
+from p2pmods.mesh.links.confinement import ConfinedSocket, Confinement, require_open
 from p2pmods.protocol.identity.certificate import Certificate, issue_certificate, node_id_from_certificate
 from p2pmods.protocol.wire.tls import TlsMachine, reject_truncation
 
@@ -119,16 +120,21 @@ _SEND_BUFFER_SIZE: Final = 128 << 10
 _NOTSENT_LOWAT: Final[int | None] = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None)
 
 
-async def connect(endpoint: Endpoint | Address) -> socket.socket:
+async def connect(endpoint: Endpoint | Address, confinement: Confinement | None = None) -> socket.socket:
     """Return a TCP socket connected to `endpoint`. Raise OSError on failure."""
     family = socket.AF_INET6 if ":" in endpoint.host else socket.AF_INET
-    with trio.socket.socket(family, socket.SOCK_STREAM) as connecting:
+    with socket.socket(family, socket.SOCK_STREAM) as unconnected:
+        if confinement is not None:
+            require_open(confinement)
+            confinement.bind(unconnected)
+        connecting = trio.socket.socket(family, socket.SOCK_STREAM, fileno=unconnected.detach())
+    with connecting:
         await connecting.connect((endpoint.host, endpoint.port))
         sock = socket.socket(family, socket.SOCK_STREAM, fileno=connecting.detach())
     sock.setblocking(False)
     with contextlib.suppress(OSError):
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    return sock
+    return sock if confinement is None else ConfinedSocket.take_over(sock, confinement)
 
 
 def keep_queue_short(sock: socket.socket) -> None:

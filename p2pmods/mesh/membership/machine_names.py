@@ -48,6 +48,7 @@ class MachineNames:
         self.file = StateFile(data, DeclaredFile.NAMES)
         self._setting = name
         self.unsaved = trio.Event()
+        self._passing: set[str] = set()  # the nodes whose names stay in memory
         self._names: BoundedDict[str, str] = BoundedDict(MAX_NODES)
         self._names.update(self.file.load(parse_names) or {})
         self._versions: BoundedDict[str, str] = BoundedDict(MAX_NODES)
@@ -71,18 +72,23 @@ class MachineNames:
         """Return whether `node` has been seen in a team or on this machine's network. Its link may have closed."""
         return node in self._neighbors or bool(self.of(node))
 
-    def learn(self, node: str, identity: Identify) -> None:
+    def learn(self, node: str, identity: Identify, *, may_save: bool = True) -> None:
         """Record a node's version and name. If it withholds its name, keep the one that it sent in another swarm."""
         self._versions[node] = identity.version
         if identity.name is not None and identity.name != self._names.get(node, ""):
+            if not may_save and node not in self._names:
+                self._passing = {node, *self._passing.intersection(self._names)}
             self._names[node] = identity.name
+            self.unsaved.set()
+        if may_save and node in self._passing:
+            self._passing.remove(node)
             self.unsaved.set()
 
     async def save(self) -> None:
         """Write new names to disk, for commands and for the next start."""
         if self.unsaved.is_set():
             self.unsaved = trio.Event()
-            named = {node: name for node, name in self._names.items() if name}
+            named = {node: name for node, name in self._names.items() if name and node not in self._passing}
             await trio.to_thread.run_sync(self.file.save, named)
 
     def knows(self, node: str) -> bool:
@@ -168,5 +174,8 @@ class Identification:
         may_see_name = self._may_see_name(call.local_host, call.host)
         if may_see_name:
             self._names.add_neighbor(call.peer)
-        self._names.learn(call.peer, identity if may_see_name else Identify(identity.version, None))
+        may_save = self._links.rules.confinement is None
+        self._names.learn(
+            call.peer, identity if may_see_name else Identify(identity.version, None), may_save=may_save
+        )
         await trio.lowlevel.checkpoint()

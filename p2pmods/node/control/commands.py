@@ -18,9 +18,10 @@ from p2pmods.builds.projects.reports import used_by, users_of
 from p2pmods.builds.projects.requirements.needs import reported_needs
 from p2pmods.config.policy.marks import MarkState
 from p2pmods.config.state.joined_swarms import PrivateSwarm
+from p2pmods.config.state.nearby import MAX_DURATION, parse_one_peer
 from p2pmods.config.values.machine_labels import MAX_NAME_LENGTH
 from p2pmods.config.values.private_lists import MAX_LIST_LENGTH
-from p2pmods.config.values.values import PUBLIC_SWARM
+from p2pmods.config.values.values import PUBLIC_SWARM, Address
 from p2pmods.go.gomod.h1 import GoSum
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.alarm_commands import clear_alarms, list_alarms, show_alarm
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
     from p2pmods.base.reports.alarms import AlarmReport, AlarmsReport, ClearReport
     from p2pmods.base.reports.dashboard import RefusedReport
     from p2pmods.base.reports.last_copies import LastCopiesReport, LeaveReport
-    from p2pmods.base.reports.mesh import InviteReport, JoinReport, SwarmReport, SwarmsReport
+    from p2pmods.base.reports.mesh import InviteReport, JoinReport, NearbyResponse, SwarmReport, SwarmsReport
     from p2pmods.base.reports.modules import CleanReport, RemovalReport, SearchReport, VerifyReport, WhyReport
     from p2pmods.base.reports.projects import ProjectsReport, VanishedReport
     from p2pmods.base.reports.refusals import RefusalsReport
@@ -73,6 +74,15 @@ class SwarmControl(Protocol):
 
     async def join_public(self) -> list[str]:
         """Rejoin the public swarm, and return the addresses at which peers can reach this node. Raises UserError."""
+
+    def nearby(self) -> NearbyResponse:
+        """Describe the state of `p2pmods nearby`."""
+
+    async def start_nearby(self, seconds: float, address: Address | None) -> None:
+        """Join the public swarm on this network, unless the node is in it permanently. Raises UserError."""
+
+    async def stop_nearby(self) -> None:
+        """Undo `start_nearby`. Raises UserError."""
 
     async def leave(self, name: str, *, is_uninstalling: bool = False) -> bool:
         """Leave the swarm. Return False if the node was not in it. Raises UserError."""
@@ -301,6 +311,29 @@ async def _leave(node: CommandTarget, request: ControlRequest) -> LeaveReport:
     if "copies" in request.query and node.commands.depart is not None:
         return await node.commands.depart(request.rest)
     return {"left": await node.swarms.leave(request.rest, is_uninstalling="uninstall" in request.query)}
+
+
+@route("GET", "nearby")
+async def _nearby(node: CommandTarget, _request: ControlRequest) -> NearbyResponse:
+    await trio.lowlevel.checkpoint()
+    return node.swarms.nearby()
+
+
+@route("POST", "nearby")
+async def _start_nearby(node: CommandTarget, request: ControlRequest) -> NearbyResponse:
+    seconds, text = request.body.get("seconds"), request.body.get("address")
+    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 1 <= seconds <= MAX_DURATION:
+        raise invalid_field("seconds", f"a number from 1 to {MAX_DURATION:.0f}")
+    with rejecting_value_errors():
+        address = None if text is None else parse_one_peer(text)
+    await node.swarms.start_nearby(seconds, address)
+    return node.swarms.nearby()
+
+
+@route("DELETE", "nearby")
+async def _stop_nearby(node: CommandTarget, _request: ControlRequest) -> NearbyResponse:
+    await node.swarms.stop_nearby()
+    return node.swarms.nearby()
 
 
 @route("GET", "teams", allows_dashboard=True)

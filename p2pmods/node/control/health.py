@@ -37,6 +37,7 @@ from p2pmods.config.values.pattern_normalization import VIA_NODE
 from p2pmods.config.values.team_patterns import join_patterns, subtract_patterns
 from p2pmods.config.values.values import is_loopback_host
 from p2pmods.go.gomod.patterns import Patterns
+from p2pmods.node.control.nearby_report import nearby_advice, nearby_refusal
 from p2pmods.node.control.outage import (
     OLD_ANSWER_HINT,
     failed_downloads,
@@ -169,6 +170,7 @@ def settings_report(config: Config) -> SettingsReport:
         "module_cache": config.module_cache is not None,
         "detects_metered": config.metered is None,
         "invite_addresses": sorted(invited.difference(map(str, config.peers))),
+        "allows_nearby": nearby_refusal(config) is None,
         "unset_team": str(unset_team or ""),
     }
 
@@ -346,6 +348,11 @@ def _upstream(report: StatusReport) -> Iterator[Finding]:
         yield notice("upstream", text, f"run `{suggest('config')}` to see where `offline` is set")
     elif report["upstream"]["state"] == "offline":
         yield _symptom(report, notice("upstream", text, advice))
+
+
+def _nearby(report: StatusReport) -> Iterator[Finding]:
+    if advice := nearby_advice(report):  # `status` prints only the advice.
+        yield latent(notice("peers", "no peer can supply modules while the upstream is down", advice))
 
 
 def _connection_failure(name: str, problem: Problem) -> Finding:
@@ -631,6 +638,7 @@ CHECKS: Final[tuple[tuple[Callable[[StatusReport], bool], Callable[[StatusReport
     (_running, unsupported_go),
     (_running, _rejected_logins),
     (_running, _upstream),
+    (_running, _nearby),
     (_running, _old_answers),
     (_running, _clock),
     (_running, _bucket),

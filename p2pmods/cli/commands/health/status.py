@@ -42,6 +42,7 @@ from p2pmods.cli.report.status_summary import (
     git_host_rows,
     go_text,
     https_text,
+    nearby_rows,
     node_text,
     problem_lines,
     project_rows,
@@ -86,6 +87,7 @@ from p2pmods.node.control.health import (
     settings_report,
     unreported,
 )
+from p2pmods.node.control.nearby_report import nearby_advice, saved_report
 from p2pmods.node.control.team_health import saved_policy_problems
 from p2pmods.node.control.verdict import PUBLIC, go_status, is_server, is_untouched, teams, verdict
 from p2pmods.node.control.withheld_notices import status_notices
@@ -132,6 +134,8 @@ def status(data: Path | None, *, as_json: bool, verbose: bool = False) -> None:
         shown = with_verdict(report, directory)
         git_hosts = wait_for_hosts()
     if as_json:
+        if "nearby" in shown:
+            report["nearby"] = shown["nearby"]
         echo_json(
             {**report, "starts_on_demand": shown["starts_on_demand"], "go": shown["go"], "verdict": shown["verdict"]}
         )
@@ -221,6 +225,8 @@ def with_verdict(report: StatusReport, data: Path) -> StatusReport:
             if is_stopped:
                 report["swarms"] = _saved_swarms(config)
                 report["open_to"] = open_to(config, report)
+                if nearby := saved_report(read_memberships(config).nearby):
+                    report["nearby"] = nearby
     settings = GoSettings(os.environ)
     report["go"] = go_status(data, settings, report)
     report["notices"] = status_notices(report, settings)
@@ -285,6 +291,7 @@ def format_status(
     }
     footer = problem_lines(attention(found for found in problems_of(report, data) if found.name != "downloads"))
     footer += [line for line in hint_lines(*(mesh_advice(report) if report["api"] else [])) if line not in footer]
+    footer += hint_lines(nearby_advice(report))
     footer += docker_hints(report)
     footer += notice_lines(report.get("notices", []))
     return [
@@ -303,6 +310,7 @@ def _node_rows(report: StatusReport, data: Path) -> list[tuple[str, str]]:
         ("State", node_text(report)),
         *([("HTTPS", https_text(report["https"]))] if "https" in report else []),
         *docker_rows(report),
+        *nearby_rows(report),
         *labeled("Open to", [printable(who, 300) for who in report.get("open_to", [])]),
         *([("Name", printable(name))] if (name := report.get("name")) else []),
         ("ID", report["node_id"] or "not assigned yet"),

@@ -94,19 +94,23 @@ def on(data: Path | None, *, skip_confirmation: bool) -> None:
     """
     directory = data_directory(data)
     was_frozen = replace_if_frozen(directory)
-    if not _can_set_up_alone(directory):
+    if not can_set_up_alone(directory):
         may_ask = is_stdin_terminal() and not skip_confirmation
         saves_variables = may_ask and _ask_about_variables(directory)
         advice = setup_advice(directory, "make `go` use the node")
         _turn_on(directory, advice, was_frozen=was_frozen, saves_variables=saves_variables)
     elif skip_confirmation or is_stdin_terminal():
-        set_up_machine(Request({"data": str(directory)}, is_alone=True), skip_confirmation=skip_confirmation)
+        set_up_alone(directory, skip_confirmation=skip_confirmation)
     else:
         advice = f"run `{suggest('on --yes')}` to set up this machine without a team"
         _turn_on(directory, advice, was_frozen=was_frozen)
 
 
-def _can_set_up_alone(data: Path) -> bool:
+def set_up_alone(data: Path, *, skip_confirmation: bool) -> None:
+    set_up_machine(Request({"data": str(data)}, is_alone=True), skip_confirmation=skip_confirmation)
+
+
+def can_set_up_alone(data: Path) -> bool:
     """Return whether there is no setup to restore, and no team or server that a new one would cut off."""
     if is_off(data) or read_setup_record(data) is not None or current_teams(data):
         return False

@@ -269,7 +269,14 @@ function drawSwarms() {
     rows.push(["Private route", `via Git for ${status.go.via_git.replaceAll(",", ", ")}`]);
   } else if (status.go.uses_node && teams().some((team) => team.patterns)) rows.push(["Private route", "via the node"]);
   const open = live.swarms.find((swarm) => !swarm.team);
-  if (live.mesh.state === "off") rows.push(["Peer sharing", "off"]);
+  const nearby = status.nearby;
+  if (nearby) {
+    const end = `Ends at ${new Date(nearby.until * 1000).toLocaleString([], { dateStyle: "medium", timeStyle: "short" })}`;
+    const reach = `Anyone on this network (${nearby.interface}) can see and download your public modules.`;
+    if (nearby.active) {
+      rows.push(["Nearby", `${count(nearby.peers, "peer")} nearby`, reach, `${end}, and is suspended on other networks.`]);
+    } else rows.push(["Nearby", "suspended", "Resumes on the network where it began.", `${end}.`]);
+  } else if (live.mesh.state === "off") rows.push(["Peer sharing", "off"]);
   else if (open) {
     const others = live.peers.filter((peer) => isOnline(peer) && !peer.teammate).length;
     rows.push([
