@@ -100,7 +100,7 @@ def _print_address(news: str, report: ShareReport) -> None:
     echo("The line for Linux and macOS is:\n")
     echo_command(f"    {posix_line(url)}\n")
     for other in others:
-        echo(f"Address on another network interface: {other}")
+        echo(f"Another address of this machine: {other}")
 
 
 def _print_changes(before: ShareReport, report: ShareReport) -> None:

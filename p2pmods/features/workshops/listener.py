@@ -244,14 +244,14 @@ def _log_error(_request: Request | None, error: BaseException) -> None:
 
 
 def _lan_addresses() -> list[str]:
-    """Return this machine's IPv4 addresses, the most widely reachable first. Raises UserError without a network."""
-    found = select_addresses(read_interfaces(), "0.0.0.0", PORT)  # noqa: S104 - not bound
-    if found.is_loopback_only:
+    """Return this machine's addresses, the most widely reachable first. Raises UserError without a network."""
+    found = select_addresses(read_interfaces(), "", PORT)
+    if found.is_loopback_only or not found.preferred:
         raise UserError(
             "cannot share: this machine is not connected to a LAN\n"
             "hint: to share over a VPN or a bridge, pass its address with `--address IP`"
         )
-    return list(found.announced)
+    return list(found.preferred)
 
 
 async def _listen(hosts: list[str], port: int) -> list[socket.socket]:

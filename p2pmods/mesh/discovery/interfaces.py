@@ -212,6 +212,8 @@ IPInterface = ipaddress.IPv4Interface | ipaddress.IPv6Interface
 
 MAX_INTERFACES: Final = 256  # A container host may have thousands, which the mesh does not use.
 _SYSFS: Final = Path("/sys/class/net")
+# On an IPv6-only network, every machine gives itself the same IPv4 placeholder from this range (RFC 7335).
+_PLACEHOLDERS: Final = ipaddress.IPv4Network("192.0.0.0/29")
 
 _PREFERENCE: Final = (InterfaceKind.WIRED, InterfaceKind.WIFI, InterfaceKind.LAN)
 
@@ -233,7 +235,9 @@ class LocalAddresses:
 
     - `endpoints` go into its signed record.
     - `announced` are the IP addresses that it announces over mDNS.
-    - `multicast` has one IP address for each interface in use, on which mDNS runs.
+    - `multicast` has one IP address for each interface in use, on which mDNS runs. An interface whose IPv4 address
+      is only link-local has an IPv6 address too.
+    - `preferred` are the IP addresses to put in a URL, best first. They are IPv6 only where IPv4 is not configured.
     - `subnets` and `kinds` describe the interfaces in use.
     - `vpn_addresses` are this machine's VPN addresses, except one that the user chose to listen on.
     - `tunnels` has one endpoint on each VPN interface on which the node listens.
@@ -249,6 +253,7 @@ class LocalAddresses:
     port: int
     vpn_addresses: frozenset[str] = frozenset()
     tunnels: tuple[Endpoint, ...] = ()
+    preferred: tuple[str, ...] = ()
     interfaces: tuple[Interface, ...] = field(default=(), compare=False)
 
     @property
@@ -346,18 +351,20 @@ def select_addresses(interfaces: Iterable[Interface], listen_host: str, port: in
     addresses = [ip for _, ips in selected for ip in ips]
     addresses.sort(key=lambda ip: ip.is_link_local)  # An adapter that got no DHCP lease rarely leads to anyone.
     hosts = [str(ip.ip) for ip in addresses if _can_be_dialed(ip.ip)][:MAX_ENDPOINTS]
+    preferred = [ip for _, ips in selected for ip in _preferred(ips)]
     return LocalAddresses(
         endpoints=tuple(Endpoint(host, port) for host in hosts),
         # Fall back to link-local addresses, which work in mDNS because the receiver knows which link the response
         # came from.
         announced=tuple(hosts or [str(ip.ip) for ip in addresses][:MAX_ENDPOINTS]),
-        multicast=tuple(str(ips[0].ip) for _, ips in selected if ips),
+        multicast=tuple(str(ip.ip) for _, ips in selected for ip in _multicast_addresses(ips)),
         subnets=tuple(dict.fromkeys(ip.network for ip in addresses)),
         kinds=frozenset(interface.kind for interface, ips in selected if ips),
         port=port,
         vpn_addresses=frozenset(str(ip.ip) for i in interfaces if i.kind is InterfaceKind.VPN for ip in i.addresses)
         - {str(listening)},
         tunnels=tuple(Endpoint(str(host), port) for host in tunnels),
+        preferred=tuple(str(ip.ip) for ip in addresses if ip in preferred)[:MAX_ENDPOINTS],
         interfaces=tuple(interfaces),
     )
 
@@ -384,8 +391,29 @@ def _addresses_by_interface(
     interfaces: list[Interface], version: int | None
 ) -> list[tuple[Interface, list[IPInterface]]]:
     """Pair each interface with its addresses of this IP version (None for any), omitting interfaces with none."""
-    selected = [(i, [ip for ip in i.addresses if version in (None, ip.version)]) for i in interfaces]
+
+    def is_wanted(ip: IPInterface) -> bool:
+        return version in (None, ip.version) and ip.ip not in _PLACEHOLDERS
+
+    selected = [(interface, list(filter(is_wanted, interface.addresses))) for interface in interfaces]
     return [(interface, ips) for interface, ips in selected if ips]
+
+
+def _preferred(ips: list[IPInterface]) -> list[IPInterface]:
+    """Return an interface's IPv4 addresses, and its IPv6 addresses too unless the network has configured IPv4.
+
+    Windows and macOS give themselves a link-local IPv4 address on an IPv6-only network, but Linux does not.
+    """
+    has_ipv4 = any(ip.version == 4 and not ip.is_link_local for ip in ips)
+    return [ip for ip in ips if _can_be_dialed(ip.ip) and (ip.version == 4 or not has_ipv4)]
+
+
+def _multicast_addresses(ips: list[IPInterface]) -> list[IPInterface]:
+    """Return one of an interface's addresses for each IP version that its neighbors may be using."""
+    first: dict[int, IPInterface] = {}
+    for ip in _preferred(ips) or ips:
+        first.setdefault(ip.version, ip)
+    return list(first.values())
 
 
 def _can_be_dialed(address: IPAddress) -> bool:

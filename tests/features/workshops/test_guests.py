@@ -9,6 +9,7 @@ import pytest
 import trio
 import trustme
 
+from p2pmods.base.errors import UserError
 from p2pmods.config.values.values import DiskLimit
 from p2pmods.features.workshops import listener as share
 from p2pmods.features.workshops.limits import ShareLimits
@@ -16,6 +17,7 @@ from p2pmods.go.gocmd.guest_line import posix_line
 from p2pmods.go.gomod.h1 import hash_go_mod
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.go.sumdb.records import lookup_path
+from p2pmods.mesh.discovery.interfaces import InterfaceKind
 from p2pmods.store.evictable import evictable_zips
 from simulations import upstream_faults as faults
 from simulations.fake_upstream import FakeUpstream
@@ -23,6 +25,7 @@ from simulations.forkable_log import ForkableLog
 from tests.features.buckets import nodes as bucket_nodes
 from tests.features.workshops.shares import cache, request_paths, shared
 from tests.go.sumdb.reference import BuildFails, GoClient
+from tests.mesh.samples import interface
 from tests.polling import wait_until
 from tests.proxy.fetch.malware import MALWARE, let_a_day_pass
 from tests.shells import Student
@@ -300,6 +303,17 @@ async def test_share_follows_a_change_of_address(world, monkeypatch):
         new = old.replace("127.0.0.1", "127.0.0.77")
         await wait_for(node, "urls", [new])
         assert (await node.http.get(new)).status_code == 200
+
+
+def test_share_uses_ipv6_on_a_network_without_ipv4(monkeypatch):
+    def connect(*addresses):
+        monkeypatch.setattr(share, "read_interfaces", lambda: [interface("wlan0", InterfaceKind.WIFI, *addresses)])
+
+    connect("192.0.0.2/32", "2001:db8::5/64", "fe80::5/64")
+    assert share._lan_addresses() == ["2001:db8::5"]
+    connect("192.0.0.2/32", "fe80::5/64")
+    with pytest.raises(UserError, match="not connected to a LAN"):
+        share._lan_addresses()
 
 
 async def download_with_go_alone(world, go, module):

@@ -130,6 +130,21 @@ def test_machine_with_a_new_address_is_found(lan: Lan) -> None:
     read_until(ann, "heard", BOB, "10.77.0.22")
 
 
+@pytest.mark.parametrize("leftover", ["192.0.0.2/32", "169.254.7.7/16"])
+def test_machine_that_moves_to_an_ipv6_only_network_is_found(lan: Lan, leftover: str) -> None:
+    bob = lan.start("bob", BOB)
+    read_until(lan.start("ann", ANN), "heard", BOB, "10.77.0.2")
+    lan.run("bob", "ip", "address", "add", "2001:db8::2/64", "dev", "eth0", "nodad")
+    lan.run("bob", "ip", "address", "add", leftover, "dev", "eth0")
+    lan.run("bob", "ip", "address", "del", "10.77.0.2/24", "dev", "eth0")
+    read_until(bob, "at", "2001:db8::2")
+    lan.namespace("eve")
+    lan.plug_in("eve", "2001:db8::3/64")
+    lan.run("eve", "ip", "address", "add", "192.0.0.2/32", "dev", "eth0")
+    assert "192.0.0.2" not in read_until(lan.start("eve", EVE), "heard", BOB)
+    assert "192.0.0.2" not in read_until(bob, "heard", EVE, "2001:db8::3")
+
+
 def test_machine_connected_later_is_found(lan: Lan) -> None:
     lan.run("bob", "ip", "link", "delete", "eth0")
     ann, bob = lan.start("ann", ANN), lan.start("bob", BOB)
