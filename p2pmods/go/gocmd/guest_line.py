@@ -8,6 +8,8 @@
   module. It comes after PROXIES, because its version lists are incomplete.
 - GONOPROXY gains every private path, because the share is plain HTTP on someone else's machine. It stays empty if
   there are none: any value changes how `go` resolves `-u=patch` and replaced modules.
+- NO_PROXY gains the share's host, which a web proxy cannot reach. `go` reads no_proxy only while NO_PROXY is empty,
+  so the line continues the list that was in effect. The host has no port or brackets, which not all tools can parse.
 - GOPATH and GOMODCACHE are new for each class. `go` saves tree heads of the checksum database in both, and cannot
   reconcile those with the proxy's while offline.
 - GOBIN stays where it was. It is added to PATH, because handouts expect tools in `$(go env GOPATH)/bin`.
@@ -20,6 +22,7 @@ from __future__ import annotations
 
 import time
 from typing import Final
+from urllib.parse import urlsplit
 
 CACHE_DIRECTORY: Final = "go-class-cache"  # In the guest's home directory. It contains the GOPATH of each class.
 POSIX_CLEANUP: Final = f"chmod -R u+w ~/{CACHE_DIRECTORY} && rm -r ~/{CACHE_DIRECTORY}"
@@ -34,7 +37,8 @@ def posix_line(url: str) -> str:
     proxies = """$(echo "$GOPROXY"|sed 's/,[a-z]*$//;y/,/|/')"""
     proxy = f'GOPROXY="{url}|{proxies}|file://$GOPATH/pkg/mod/cache/download,,$GOPROXY"'
     private = f'GONOPROXY="$({_GO_ENV} {_PRIVATE_LISTS}|grep .|paste -sd, -)"'
-    return f"{_posix([own, private], _class_name(url))} {proxy}"
+    direct = f'''NO_PROXY="{urlsplit(url).hostname},$(echo "$NO_PROXY"|grep .||echo "$no_proxy")"'''
+    return f"{_posix([own, private, direct], _class_name(url))} {proxy}"
 
 
 def powershell_line(url: str) -> str:
@@ -43,8 +47,9 @@ def powershell_line(url: str) -> str:
     cache = r"'|file:///'+$env:GOMODCACHE.Replace('\','/').TrimStart('/')+'/cache/download,,'"
     proxy = f"$env:GOPROXY='{url}|'+($p -replace ',[a-z]*$' -replace ',','|')+{cache}+$p"
     private = "$env:GONOPROXY=$n -ne '' -join ','"
+    direct = f"$env:NO_PROXY='{urlsplit(url).hostname},'+($env:NO_PROXY,$env:no_proxy)[!$env:NO_PROXY]"
     return _powershell(
-        f"$b,$g,$p,$n=go env GOBIN GOPATH GOPROXY {_PRIVATE_LISTS}", [own, proxy, private], _class_name(url)
+        f"$b,$g,$p,$n=go env GOBIN GOPATH GOPROXY {_PRIVATE_LISTS}", [own, proxy, private, direct], _class_name(url)
     )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import pytest
+import trio
 
 from p2pmods.go.gocmd import guest_line
 from tests.shells import SHELLS, Student
@@ -55,6 +56,52 @@ async def test_paths_for_a_corporate_proxy_or_a_team_bypass_the_share(
     student = Student(tmp_path, shell, GOPRIVATE="a.example", GONOPROXY=no_proxy, GONOSUMDB="b.example")
     found = await student.settings(line(shell))
     assert found["GONOPROXY"] == f"a.example,{no_proxy},b.example"
+
+
+@pytest.mark.parametrize(
+    ("own", "kept"),
+    [
+        ({}, ""),
+        ({"no_proxy": "*.a.example, b.example"}, "*.a.example, b.example"),
+        ({"NO_PROXY": "a.example", "no_proxy": "b.example"}, "a.example"),
+    ],
+)
+async def test_no_proxy_continues_the_list_that_go_was_using(
+    tmp_path: Path, shell: str, own: dict[str, str], kept: str
+) -> None:
+    student = Student(tmp_path, shell)
+    student.env |= own
+    found = await student.run(line(shell), line(shell, MOVED), "env")
+    assert f"NO_PROXY=::1,127.0.0.1,{kept}" in found.splitlines()
+    assert "no_proxy" not in own or f"no_proxy={own['no_proxy']}" in found.splitlines()
+
+
+@pytest.mark.parametrize(("share", "fallback"), [("0.0.0.0", "[::]"), ("[::]", "0.0.0.0")])
+async def test_only_the_share_bypasses_a_web_proxy(tmp_path: Path, shell: str, share: str, fallback: str) -> None:
+    """`go` never uses a web proxy for loopback. It does for an unspecified address, which also leads to loopback."""
+    targets = []
+
+    async def not_found(stream: trio.SocketStream) -> None:
+        request = b""
+        while b"\r\n\r\n" not in request and (data := await stream.receive_some()):
+            request += data
+        targets.append(request.split()[1].decode().partition("/example.org")[0])
+        await stream.send_all(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+
+    try:
+        listeners = [(await trio.open_tcp_listeners(0, host=host))[0] for host in ("127.0.0.1", "::1")]
+    except OSError:
+        pytest.skip("no IPv6")
+    ports = dict(zip(("0.0.0.0", "[::]"), (each.socket.getsockname()[1] for each in listeners), strict=True))
+    own = f"http://{fallback}:{ports[fallback]}/own"
+    student = Student(tmp_path, shell, GOPROXY=own, GOSUMDB="off")
+    student.env["http_proxy"] = f"http://127.0.0.1:{ports['0.0.0.0']}"
+    async with trio.open_nursery() as nursery:
+        await nursery.start(trio.serve_listeners, not_found, listeners)
+        pasted = line(shell, f"http://{share}:{ports[share]}/swan")
+        await student.run(pasted, "go list -m -e example.org/m@v1.0.0")
+        nursery.cancel_scope.cancel()
+    assert set(targets) == {"/swan", own}  # A request to a web proxy has the whole URL.
 
 
 async def test_tools_in_the_first_entry_of_gopath_are_on_the_path(tmp_path: Path, shell: str) -> None:
