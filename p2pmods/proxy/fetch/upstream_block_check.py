@@ -101,6 +101,8 @@ class UpstreamBlockCheck:
 
     def start(self, key: FileKey) -> None:
         """Start the probe for a zip that peers are about to send, so that it runs in parallel with the download."""
+        if self._upstream.is_forced_offline:  # The next client would reuse the inconclusive probe.
+            return
         if key.kind is FileKind.ZIP and not self._store.verdicts.is_fresh(key.module, self._upstream.id):
             self._probe(key.module)
 
