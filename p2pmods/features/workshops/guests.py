@@ -2,7 +2,8 @@
 
 Guests differ from those clients in two ways. Their requests run in a context that withholds this user's credentials
 and has a budget (see `uplink.py`). And they have a proxy of their own to fall back to, so whatever cannot be
-downloaded is served from the cache or else is "not found". That response is the same for a private module.
+downloaded is served from the cache or from peers (see `peers.py`), or else is "not found". That response is the same
+for a private module.
 """
 
 from __future__ import annotations
@@ -30,8 +31,10 @@ from p2pmods.node.api.module_proxy_responses import NO_STORE, adapted_to_client
 from p2pmods.node.api.routes import (
     BadRoute,
     FileRoute,
+    ListRoute,
     ModuleRoute,
     NodeRoute,
+    QueryRoute,
     SumdbRoute,
     module_path,
     parse_route,
@@ -39,9 +42,12 @@ from p2pmods.node.api.routes import (
 from p2pmods.proxy.fetch.prefetch_plan import MAX_PARSED_SIZE
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection
+
     from p2pmods.base.httpd.message import Request
     from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.features.workshops.limits import ShareLimits
+    from p2pmods.features.workshops.peers import GuestPeers
     from p2pmods.features.workshops.uplink import GuestUplink
     from p2pmods.node.api.public_modules import PublicModulesApi
     from p2pmods.proxy.fetch.cache_contents import LocalFiles
@@ -58,6 +64,7 @@ class Guests:
         self,
         public_modules: PublicModulesApi,
         uplink: GuestUplink,
+        peers: GuestPeers | None,
         sumdb: SumdbClient,
         local_files: LocalFiles,
         block_check: UpstreamBlockCheck,
@@ -67,6 +74,7 @@ class Guests:
         self.uplink = uplink
         self.activity = GuestActivity(self._is_package, limits)
         self._public_modules = public_modules
+        self._peers = peers
         self._sumdb = sumdb
         self._local_files = local_files
         self._block_check = block_check
@@ -113,14 +121,35 @@ class Guests:
                 if response.status != HTTPStatus.SERVICE_UNAVAILABLE:
                     return response, True
             self.uplink.suspect()
+        from_cache = partial(self._from_cache, route, respond)
+        peers = self._peers
+        if cached_only or peers is None or peers.is_alone or not self.uplink.may_use_peers:
+            return await from_cache(), False
+        match route:
+            case ListRoute(path) | QueryRoute(path, None):
+                self.uplink.budget.requests += 1
+                response = await from_cache(peer_versions=await peers.versions(path))
+            case _:
+                response = await from_cache()
+                if response.status != HTTPStatus.OK and isinstance(route, FileRoute | SumdbRoute):
+                    self.uplink.budget.requests += 1
+                    response = await from_cache() if await peers.copy(route) else response
+        return response, False
+
+    async def _from_cache(
+        self,
+        route: ModuleRoute | SumdbRoute,
+        respond: Callable[..., Awaitable[Response]],
+        peer_versions: Collection[str] = (),
+    ) -> Response:
         if isinstance(route, FileRoute):
             await self._renew_verdict(route.key)
         with offline_command(is_offline=True):
-            response = await respond(cached_only=True)
+            response = await respond(cached_only=True, peer_versions=peer_versions)
         if response.status != HTTPStatus.OK and isinstance(route, FileRoute) and await self._is_implied(route.key):
             info = info_for_go(route.key.module)
             response = Response(HTTPStatus.OK, [("Content-Type", "application/json"), NO_STORE], info)
-        return response, False
+        return response
 
     async def _renew_verdict(self, key: FileKey) -> None:
         """Ask the upstream whether it has withdrawn a cached zip, which a guest's `go` cannot check itself."""

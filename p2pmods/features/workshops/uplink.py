@@ -66,6 +66,15 @@ class GuestUplink:
     def is_unreachable(self) -> bool:
         return self._failure == _UNREACHABLE
 
+    @property
+    def may_use_peers(self) -> bool:
+        """Whether the limits on downloads for guests allow one from a peer."""
+        return self._network.allows(Purpose.FETCH_FOR_GUEST) and not self._is_at_limit
+
+    @property
+    def _is_at_limit(self) -> bool:
+        return self.budget.is_spent or not self._has_room
+
     def _restriction(self) -> str | None:
         if self._upstream.is_forced_offline:
             return "the node is in offline mode"
@@ -73,7 +82,7 @@ class GuestUplink:
             return problem.text
         if not any(step.kind == "url" for step in self._upstream.steps):
             return "the node has no upstream proxy"
-        if self.budget.is_spent or not self._has_room:
+        if self._is_at_limit:
             is_disk = self.budget.max_bytes < self._limits.max_guest_bytes or not self._has_room
             return "the cache is near its disk_limit" if is_disk else "this share has reached its download limit"
         return None

@@ -134,8 +134,12 @@ class PublicModulesApi:
         client: str,
         target: str,
         falls_back: Callable[[], Awaitable[bool]] | None = None,
+        peer_versions: Collection[str] = (),
     ) -> Response:
-        """Respond like `ModuleProxyApi` or `SumdbApi`, but as if no private module existed."""
+        """Respond like `ModuleProxyApi` or `SumdbApi`, but as if no private module existed.
+
+        A guest's list of cached versions also has `peer_versions`.
+        """
         if self._has_no_sumdb:
             return _forbidden(access, "no module counts as public, because this server has no checksum database")
         if (path := _named_path(route)) is not None and not self._privacy.may_tell_peers(path):
@@ -149,7 +153,7 @@ class PublicModulesApi:
                         return _not_found(access)
                     return await self._sumdb_api.respond(route, access, cached_only=cached_only)
                 case ListRoute() | QueryRoute(_, None) if cached_only and is_for_guest():
-                    return await self._usable_listing(route, access)
+                    return await self._usable_listing(route, access, peer_versions)
                 case _:
                     has_proxy = any(step.kind == "url" for step in self._upstream.steps)
                     with working_for(
@@ -213,19 +217,23 @@ class PublicModulesApi:
             cause = Unavailable(self._sumdb.name, str(error))
             raise FetchFailed(str(module), FailureVerdict.UNAVAILABLE, [cause]) from error
 
-    async def usable_versions(self, path: str) -> list[str]:
+    async def usable_versions(self, path: str, peer_versions: Collection[str] = ()) -> list[str]:
         """Return the cached public versions that have a zip, or else those that have a go.mod. Raises StoreError.
 
         A guest cannot wait for the upstream to return, so `@latest` must choose a version that it can build.
+        `peer_versions` are those whose zips peers have, and count as cached.
         """
         kinds = await trio.to_thread.run_sync(self._local_files.listed_kinds, path)
+        kinds |= {version: {FileKind.MOD, FileKind.ZIP} for version in peer_versions}
         cached = sort_versions(version for version in kinds if listed_kind(path) in kinds[version])
         public = [version for version in cached if await self._proof(ModuleVersion(path, version), cached_only=True)]
         without_zip = {version for version in public if FileKind.ZIP not in kinds[version]}
         return await self._cooldown.without(path, public, without_zip) or public
 
-    async def _usable_listing(self, route: ListRoute | QueryRoute, access: Access) -> Response:
-        versions = await self.usable_versions(route.path)
+    async def _usable_listing(
+        self, route: ListRoute | QueryRoute, access: Access, peer_versions: Collection[str]
+    ) -> Response:
+        versions = await self.usable_versions(route.path, peer_versions)
         if (newest := latest(versions)) is None:
             return _not_found(access)
         if isinstance(route, ListRoute):

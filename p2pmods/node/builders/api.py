@@ -27,6 +27,7 @@ from p2pmods.features.build_cache.service import BuildCache
 from p2pmods.features.build_cache.subscriber import BuildCacheSubscriber
 from p2pmods.features.workshops.guests import Guests
 from p2pmods.features.workshops.listener import Share
+from p2pmods.features.workshops.peers import GuestPeers
 from p2pmods.features.workshops.uplink import GuestUplink
 from p2pmods.node import open_files
 from p2pmods.node.api.access_log import AccessLog
@@ -357,10 +358,23 @@ def _with_workshops(
         features.route_targets["share"] = None
         return features
 
+    peers = None
+    if fetch.peers is not None:
+        peers = GuestPeers(
+            fetch.peers,
+            fetch.fetcher,
+            context.store,
+            fetch.cooldown,
+            sumdb.client,
+            ingest.prover,
+            core.privacy,
+            limits,
+        )
+
     def new_guests() -> Guests:
         uplink = GuestUplink(upstream.client, setting, core.network, ingest.disk_limiter.room, limits)
         return Guests(
-            public_modules, uplink, sumdb.client, fetch.local_files, fetch.block_check, core.privacy, limits
+            public_modules, uplink, peers, sumdb.client, fetch.local_files, fetch.block_check, core.privacy, limits
         )
 
     share = Share(new_guests, sumdb.client, context.background, core.key.node_id, limits, ingest.max_open_files // 2)
