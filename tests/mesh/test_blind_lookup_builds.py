@@ -5,15 +5,19 @@ from __future__ import annotations
 import pytest
 import trio
 
+from p2pmods.base.errors import SourceError
 from p2pmods.go.gomod.module import ModuleVersion
 from p2pmods.mesh.links.pool import Links
 from p2pmods.mesh.search.holders import Holders
+from p2pmods.protocol.transfer.messages import MOD, GetMetadata
 from p2pmods.protocol.wire.sumdb_messages import AskRecordByPrefix
 from p2pmods.proxy.fetch.limits import SearchLimits
 from p2pmods.proxy.fetch.peers import blind_lookup
+from p2pmods.proxy.ingest.peer_sumdb import PeerSumdbClient
 from tests.go_commands import go, project
 from tests.mesh.hostile_peer import never_responding
 from tests.mesh.link_traffic import record_link_traffic
+from tests.mesh.private_swarms import join
 from tests.mesh.public_swarm import replace_public_swarm
 from tests.polling import wait_until
 from tests.world import wait_offered, wait_until_connected
@@ -118,3 +122,18 @@ async def test_no_prefix_is_sent_for_a_path_that_a_pattern_matches(world, cluste
     shop = project(world, [world.publish(PRIVATE, recorded=False)])
     assert (await go(fay, shop, "mod download", check=False, GONOSUMDB=PRIVATE.path)).returncode != 0
     assert not blind(requests)
+
+
+@pytest.mark.parametrize("is_for_teammate", [True, False])
+async def test_home_sends_the_public_swarm_no_path_of_a_teammate(cluster, requests, monkeypatch, is_for_teammate):
+    traffic = record_link_traffic(monkeypatch)
+    lookups, look_up = [], PeerSumdbClient.start
+    monkeypatch.setattr(PeerSumdbClient, "start", lambda *args: lookups.append(look_up(*args)) or lookups[-1])
+    home, _ = await start(cluster, upstream=UNREACHABLE)
+    await join(home)
+    mesh = next(mesh for mesh in home.node.swarms.meshes() if mesh.policy.is_public != is_for_teammate)
+    request = GetMetadata(PRIVATE.path, PRIVATE.version, MOD, cached_only=False, tree=0, levels=0)
+    assert await mesh.sender.peer_files.fetch_metadata(request) is None
+    with pytest.raises(SourceError):
+        await lookups[0].wait()
+    assert (b"merger" in traffic) != is_for_teammate

@@ -781,6 +781,11 @@ def downloading(path: str) -> AbstractContextManager[None]:
     return _applying(PrivacyDecision(path, is_download=True))
 
 
+def suspecting(path: str) -> AbstractContextManager[None]:
+    """Return a context for a teammate's request, because only that node knows whether `path` is possibly private."""
+    return _applying(PrivacyDecision(suspects=Patterns(path)))
+
+
 def _decision_for(path: str) -> PrivacyDecision:
     """Return the current decision if it is about `path` or a path below it."""
     decision = current_decision()

@@ -8,6 +8,7 @@ path is *suspected* if one of these holds. The first three are saved in DATA/sus
 - It was withheld when a client requested it, and the node could not inspect that client.
 - An earlier command's pattern matched it.
 - A command such as `go get` is searching for it, and it has one of those owners.
+- The node is fetching it for a teammate.
 
 A confirmation does not end the suspicion. For a path that peers may otherwise see, the first matching row wins:
 

@@ -7,12 +7,13 @@ a file's hash can also get an unverified file, unless it may have needed this us
 from __future__ import annotations
 
 import os
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 from p2pmods.base.errors import MalformedData, SourceError, StoreError, SumdbError
+from p2pmods.config.privacy.privacy import suspecting
 from p2pmods.config.settings.network_policy import Purpose
 from p2pmods.go.gomod.info import info_for_go, parse_info, shared_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
@@ -271,6 +272,10 @@ class SharedFiles:
         """
         if not await self._policy.network.may_download(Purpose.FETCH_FOR_PEER):
             return None
+        with nullcontext() if self._policy.is_public else suspecting(request.key.module.path):
+            return await self._fetch_metadata(request)
+
+    async def _fetch_metadata(self, request: GetMetadata) -> MetadataBody | None:
         key = request.key
         # The peer needs the record too. But an `.info` may be a probe for the parent of a private path, which `go`
         # would never send to the checksum database, so that lookup waits until the version is known to exist.
