@@ -126,6 +126,7 @@ class PeersReport(TypedDict):
     swarms: NotRequired[list[SwarmReport]]
     all_peers: NotRequired[list[PeerReport]]  # of all swarms, each machine once
     compiled: NotRequired[BuildCacheTraffic]
+    nearby: NotRequired[NearbyReport]  # only until it ends
 
 
 class PauseReport(TypedDict):

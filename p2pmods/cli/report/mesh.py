@@ -15,6 +15,7 @@ from p2pmods.cli.terminal.output import FailureLine, date, echo, labeled, plural
 from p2pmods.config.state.saved_names import read_names
 from p2pmods.config.values.machine_labels import short_id, with_names
 from p2pmods.node.control.health import ONLINE_STATES, UNREACHABLE_PEER_HINT, team_problem
+from p2pmods.node.control.nearby_report import connect_command, no_peers_advice
 from p2pmods.node.control.verdict import PUBLIC as PUBLIC
 from p2pmods.node.control.verdict import teams
 
@@ -168,13 +169,26 @@ def mesh_advice(report: StatusReport | PeersReport) -> list[str]:
     elif any(map(unreachable_lines, swarms)):
         advice.append(UNREACHABLE_PEER_HINT)
     elif not online_peers(all_peers(report)):
-        command = suggest("config set peers HOST")
+        command = connect_command(report)
         advice.append(
-            f"start p2pmods on another machine on this LAN, or connect to one elsewhere with `{command}`"
+            no_peers_advice(public_address(swarms), command)
             if has_mdns
             else f"run `{command}` to connect to a peer, since mDNS discovery is off"
         )
-    return advice
+    return list(dict.fromkeys([*advice, *nearby_hints(report)]))
+
+
+def public_address(swarms: Iterable[SwarmReport]) -> str | None:
+    """Return this node's address in the public swarm, if it has one."""
+    return next((swarm["address"] for swarm in swarms if swarm["name"] == PUBLIC), None)
+
+
+def nearby_hints(report: StatusReport | PeersReport) -> list[str]:
+    """Return the advice for a node that shares nearby and has found nobody there."""
+    nearby = report.get("nearby")
+    if nearby is None or not nearby["active"] or nearby["peers"]:
+        return []
+    return [no_peers_advice(public_address(swarms_of(report)), connect_command(report))]
 
 
 def resume_hint() -> str:

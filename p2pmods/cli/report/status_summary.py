@@ -10,6 +10,7 @@ from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.report.mesh import (
     all_peers,
     mesh_off_reason,
+    nearby_hints,
     online_peers,
     peer_names_text,
     swarms_of,
@@ -34,7 +35,7 @@ from p2pmods.cli.terminal.output import (
 from p2pmods.config.values.team_patterns import subtract_patterns
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.git_hosts import host_text
-from p2pmods.node.control.nearby_report import nearby_advice
+from p2pmods.node.control.nearby_report import closing_command, nearby_advice
 from p2pmods.node.control.outage import abridged, names_by_readiness
 from p2pmods.node.control.verdict import shared_patterns, teams
 
@@ -85,7 +86,7 @@ def summary_lines(report: StatusReport, next_step: str, git_hosts: Sequence[GitH
     problems = problem_lines(verdict["attention"][:MAX_PROBLEMS])
     if (more := len(verdict["attention"]) - MAX_PROBLEMS) > 0:
         problems.append(f"Run `{suggest('status --verbose')}` to see {plural(more, 'more problem')}.")
-    problems += hint_lines(nearby_advice(report))
+    problems += hint_lines(nearby_advice(report), *nearby_hints(report))
     problems += docker_hints(report)
     problems += notice_lines(report.get("notices", [])[:1])  # The row on the projects counts the others.
     footer = ["", *problems] if problems else []
@@ -272,12 +273,13 @@ def _lan_texts(report: StatusReport) -> list[str]:
     mesh, swarms = report["mesh"], swarms_of(report)
     is_open = len(teams(swarms)) < len(swarms)
     when = " while the node runs" if report["api"] is None else ""
+    everywhere = f"open on every network{when} (to close it, run `{closing_command()}`)"
     clients = [f"open to {printable(who, 300)}{when}" for who in report.get("open_to", [])]
     if "nearby" in report and report["nearby"]["active"]:
         return clients
     if report["api"] is None:
         if is_open or not swarms:
-            return [f"open to any machine{when}", *clients] if is_open else clients or ["nothing is shared"]
+            return [everywhere, *clients] if is_open else clients or ["nothing is shared"]
     elif mesh["state"] == "off":
         reason = "peer sharing is off"
         if not report.get("settings", {}).get("unset_team"):  # That has a warning of its own.
@@ -288,7 +290,7 @@ def _lan_texts(report: StatusReport) -> list[str]:
     others = [peer for peer in online_peers(all_peers(report)) if not peer["teammate"]]
     noun, names = "other peer" if teams(swarms) else "peer", peer_names_text(others)
     online = f"{plural(len(others), noun)} online{f' ({names})' * bool(names)}" if others else f"no {noun}s online"
-    return [f"open to any machine for public modules; {online}", *clients]
+    return [f"{everywhere}; {online}", *clients]
 
 
 def _cache_text(report: StatusReport) -> str:

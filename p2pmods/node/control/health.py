@@ -37,7 +37,7 @@ from p2pmods.config.values.pattern_normalization import VIA_NODE
 from p2pmods.config.values.team_patterns import join_patterns, subtract_patterns
 from p2pmods.config.values.values import is_loopback_host
 from p2pmods.go.gomod.patterns import Patterns
-from p2pmods.node.control.nearby_report import nearby_advice, nearby_refusal
+from p2pmods.node.control.nearby_report import connect_command, nearby_advice, nearby_refusal
 from p2pmods.node.control.outage import (
     OLD_ANSWER_HINT,
     failed_downloads,
@@ -463,13 +463,14 @@ def team_problem(team: SwarmReport) -> Problem | None:
     if rejected := [entry for entry in unreached if entry.get("code") == Code.OTHER_SECRET]:
         address = printable(rejected[0]["address"])
         return Problem(f"the secret of team {name} may be outdated: the node at {address} does not accept it", rejoin)
+    connect = f"run `{suggest('config set peers ADDRESS')}` with its address"
     if unreached:
         cause = printable(f"{unreached[0]['address']}: {unreached[0]['reason']}", 300)
-        advice = f"check that a teammate's node is running; if one is, {rejoin}"
+        advice = f"check that a teammate's node is running; if one is, {connect}, or {rejoin}"
         return Problem(f"no teammate in {name} is reachable ({cause})", advice, Code.NO_TEAMMATES)
     invite = suggest("team invite" if membership else f"swarm invite {name}")
     who = "let an administrator " if membership else ""
-    advice = f"start p2pmods on a teammate's machine, or {who}invite one with `{invite}`"
+    advice = f"if a teammate's node is running, {connect}; otherwise, {who}invite a teammate with `{invite}`"
     return Problem(f"no teammate in {name} is online", advice, Code.NO_TEAMMATES)
 
 
@@ -502,7 +503,7 @@ def _discovery(report: StatusReport) -> Iterator[Finding]:
     health = report["health"]
     if count := health.get("silent"):
         peers = f"{count:,} peer{'s' * (count > 1)}"
-        advice = f"run `{suggest('config set peers HOST')}` on every machine, where HOST is a node on a wired network"
+        advice = f"run `{connect_command(report)}` on every machine, with the address of a node on a wired network"
         yield failed(
             "network",
             f"cannot connect to {peers} discovered by mDNS; the network may isolate its clients",
@@ -510,7 +511,7 @@ def _discovery(report: StatusReport) -> Iterator[Finding]:
         )
     if report["mesh"].get("mdns") and (problem := health.get("mdns")):
         text = f"cannot discover peers with mDNS: {Problem.parse(problem).text}"
-        advice = f"allow UDP port 5353, or connect with `{suggest('config set peers HOST')}`"
+        advice = f"allow UDP port 5353, or connect with `{connect_command(report)}`"
         yield _lan_failure(report, "mDNS", Problem(text, advice))
     if health.get("vpn") == "alone" and not teams(report["swarms"]):
         advice = f"to share over the VPN, run `{suggest('config set peer_listen VPN_ADDRESS:3071')}`"

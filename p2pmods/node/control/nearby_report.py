@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from p2pmods.base.errors import MESH_OFF, SUMDB_OFF, UserError
+from p2pmods.base.errors import MESH_OFF, SUMDB_OFF, UserError, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.config.settings.load import has_custom_sumdb
 from p2pmods.node.control.verdict import PUBLIC, is_server
 
 if TYPE_CHECKING:
-    from p2pmods.base.reports.mesh import NearbyReport
+    from p2pmods.base.reports.mesh import NearbyReport, PeersReport
     from p2pmods.base.reports.status import StatusReport
     from p2pmods.config import Config
     from p2pmods.config.state.nearby import Nearby
+
+OPEN_EVERYWHERE: Final = "open on every network: any p2pmods node can see and download your public modules"
 
 
 def nearby_refusal(config: Config) -> UserError | None:
@@ -38,6 +40,32 @@ def saved_report(nearby: Nearby | None) -> NearbyReport | None:
 def suspended_report(nearby: Nearby) -> NearbyReport:
     address = None if nearby.address is None else str(nearby.address)
     return {"active": False, "until": nearby.until, "interface": None, "address": address, "peers": 0}
+
+
+def is_open_everywhere(report: StatusReport | PeersReport) -> bool:
+    """Return whether the node is in the public swarm permanently, and not only through `p2pmods nearby`."""
+    return "nearby" not in report and any(swarm["name"] == PUBLIC for swarm in report.get("swarms", []))
+
+
+def closing_command() -> str:
+    return suggest("swarm leave public")
+
+
+def closing_advice() -> str:
+    """Return the advice for a machine that is open on every network."""
+    return f"to close this machine, run `{closing_command()}`"
+
+
+def connect_command(report: StatusReport | PeersReport) -> str:
+    """Return the command that gives this node the address of a peer. `nearby` does not use the `peers` setting."""
+    is_nearby = "nearby" in report and report["nearby"]["active"]
+    return suggest("nearby ADDRESS" if is_nearby else "config set peers ADDRESS")
+
+
+def no_peers_advice(own_address: str | None, command: str) -> str:
+    """Say how to meet in the public swarm without multicast. `command` is the one to run on this machine."""
+    there = f", or `p2pmods nearby {printable(own_address)}` on that machine" if own_address else ""
+    return f"if a peer is running but was not found, run `{command}` with its address{there}"
 
 
 def nearby_advice(report: StatusReport) -> str:

@@ -87,7 +87,13 @@ from p2pmods.node.control.health import (
     settings_report,
     unreported,
 )
-from p2pmods.node.control.nearby_report import nearby_advice, saved_report
+from p2pmods.node.control.nearby_report import (
+    OPEN_EVERYWHERE,
+    closing_advice,
+    is_open_everywhere,
+    nearby_advice,
+    saved_report,
+)
 from p2pmods.node.control.team_health import saved_policy_problems
 from p2pmods.node.control.verdict import PUBLIC, go_status, is_server, is_untouched, teams, verdict
 from p2pmods.node.control.withheld_notices import status_notices
@@ -292,6 +298,7 @@ def format_status(
     footer = problem_lines(attention(found for found in problems_of(report, data) if found.name != "downloads"))
     footer += [line for line in hint_lines(*(mesh_advice(report) if report["api"] else [])) if line not in footer]
     footer += hint_lines(nearby_advice(report))
+    footer += hint_lines(closing_advice()) if is_open_everywhere(report) else []
     footer += docker_hints(report)
     footer += notice_lines(report.get("notices", []))
     return [
@@ -311,6 +318,7 @@ def _node_rows(report: StatusReport, data: Path) -> list[tuple[str, str]]:
         *([("HTTPS", https_text(report["https"]))] if "https" in report else []),
         *docker_rows(report),
         *nearby_rows(report),
+        *([("LAN", OPEN_EVERYWHERE)] if is_open_everywhere(report) else []),
         *labeled("Open to", [printable(who, 300) for who in report.get("open_to", [])]),
         *([("Name", printable(name))] if (name := report.get("name")) else []),
         ("ID", report["node_id"] or "not assigned yet"),

@@ -62,7 +62,8 @@ from p2pmods.cli.options import (
     yes_option,
 )
 from p2pmods.cli.report.mesh import teammates_text
-from p2pmods.cli.terminal.output import echo, hint_lines, print_messages, print_rows, require_yes, warn
+from p2pmods.cli.report.nearby import nearby_texts
+from p2pmods.cli.terminal.output import echo, hint_lines, labeled, print_messages, print_rows, require_yes, warn
 from p2pmods.cli.terminal.streams import is_stdin_terminal
 from p2pmods.config.settings.load import has_custom_sumdb
 from p2pmods.config.state import joined_swarms, setup_record
@@ -70,6 +71,7 @@ from p2pmods.config.state.build_cache_switch import is_on
 from p2pmods.config.state.joined_swarms import PrivateSwarm, format_invite, read_memberships
 from p2pmods.config.state.off_record import is_off
 from p2pmods.config.values.tickets import DEFAULT_LIFETIME
+from p2pmods.node.control.nearby_report import OPEN_EVERYWHERE, closing_advice, is_open_everywhere, nearby_refusal
 from p2pmods.node.control.team_health import membership_problems
 from p2pmods.node.control.verdict import PUBLIC
 from p2pmods.store.datadir.lifecycle import delete, is_locked
@@ -77,7 +79,7 @@ from p2pmods.store.datadir.lifecycle import delete, is_locked
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
-    from p2pmods.base.reports.mesh import InviteReport, SwarmReport
+    from p2pmods.base.reports.mesh import InviteReport, PeersReport, SwarmReport
     from p2pmods.base.reports.team import IssuedInvite
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.cli.commands.machine.init_plan import Plan, TeamChange
@@ -99,9 +101,10 @@ def init(
     build_cache: bool,
     skip_confirmation: bool,
 ) -> None:
-    """Starts a node as a background service and makes the `go` command use it. Without TEAM, the node shares public
-    modules with any node on the LAN. With TEAM, also creates a team, shares only with it and prints the command that
-    teammates run to join. That team has no administrator, so prefer `p2pmods team create`.
+    """Starts a node as a background service and makes the `go` command use it. Without TEAM, a new machine shares
+    public modules with any node, on every network; `p2pmods nearby` does that for one event. With TEAM, also creates
+    a team, shares only with it and prints the command that teammates run to join. That team has no administrator, so
+    prefer `p2pmods team create`.
 
     Shows its plan and asks before it changes anything, and undoes its changes if a step fails. It is safe to run
     again. `p2pmods uninstall` removes everything.
@@ -223,6 +226,7 @@ def _carry_out(plan: Plan, success: str) -> None:
         node = outcome.node
         if node is None or not lifecycle.is_on_configured_port(node, done.machine.config):
             raise UserError("the node is not on its configured port", hint=f"run `{suggest('stop')}`, then try again")
+        peers: PeersReport = node.get("peers")
         swarms = node.get("swarms")["swarms"]
         settings = plan.service.settings
         problems = variable_problems(plan.service.config, settings.environ)
@@ -233,8 +237,8 @@ def _carry_out(plan: Plan, success: str) -> None:
     joined = next(swarm for swarm in swarms if swarm["name"] == invite.name) if invite and request.invite else None
     pending = _pending_text(outcome, joined)
     print_messages([pending or success])
-    print_rows(_result_rows(plan, node, swarms))
-    print_messages([*dict.fromkeys(warnings), *hint_lines(*_hints(joined))])
+    print_rows(_result_rows(plan, node, swarms, peers))
+    print_messages([*dict.fromkeys(warnings), *hint_lines(*_hints(joined), _lan_advice(plan, peers))])
     if (restart := plan.go.restart_request()) is not None:
         echo(f"\nNext, {restart.hint}: {restart.text}.")
     elif request.name is None and pending is None:
@@ -411,7 +415,9 @@ def _pending_text(outcome: Outcome, team: SwarmReport | None) -> str | None:
     )
 
 
-def _result_rows(plan: Plan, node: RunningNode, swarms: list[SwarmReport]) -> Iterator[tuple[str, str]]:
+def _result_rows(
+    plan: Plan, node: RunningNode, swarms: list[SwarmReport], peers: PeersReport
+) -> Iterator[tuple[str, str]]:
     """Describe the state that was observed after the changes."""
     data = plan.service.config.data
     place = "in the background" if plan.service.settings.is_background else "as a service"
@@ -429,8 +435,10 @@ def _result_rows(plan: Plan, node: RunningNode, swarms: list[SwarmReport]) -> It
             yield "Team", f"{printable(swarm['name'])}, {_teammates_text(swarm)}"
     if plan.machine.teams.private_patterns() or (plan.team is not None and plan.team.offered):
         yield "Private modules", f"shared: {plan.patterns}" if plan.patterns else "not shared"
-    if any(swarm["name"] == PUBLIC for swarm in swarms):
-        yield "LAN", "open: public modules are shared with any p2pmods node"
+    if is_open_everywhere(peers):
+        yield "LAN", OPEN_EVERYWHERE
+    elif "nearby" in peers:
+        yield from labeled("Nearby", nearby_texts(peers["nearby"]))
     elif clients := node.get("status").get("open_to"):
         yield "LAN", f"open to {printable(', and '.join(['your team'] * bool(swarms) + clients), 600)}"
     else:
@@ -438,6 +446,17 @@ def _result_rows(plan: Plan, node: RunningNode, swarms: list[SwarmReport]) -> It
     if is_on(data):
         scope = "and dependencies" if build_cache.has_trimpath(os.environ) else "only (GOFLAGS lacks -trimpath)"
         yield "Build cache", f"shared for the standard library {scope}"
+
+
+def _lan_advice(plan: Plan, peers: PeersReport) -> str:
+    """Say how to close an open machine, or how to open one that a plain `init` has left closed."""
+    request = plan.request
+    if is_open_everywhere(peers):
+        return closing_advice()
+    is_plain_init = request.name is None and not request.is_invited and not request.is_alone
+    if is_plain_init and "nearby" not in peers and nearby_refusal(plan.service.config) is None:
+        return f"to share public modules with anyone on this network for 12 hours, run `{suggest('nearby')}`"
+    return ""
 
 
 def _teammates_text(swarm: SwarmReport) -> str:

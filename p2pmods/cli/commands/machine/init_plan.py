@@ -160,7 +160,7 @@ class Plan:
         if self.public is False and not is_new_team:
             yield "Let only teammates connect to the node."
         elif self.public or ((self.team is None or self.request.public) and is_new and _is_open(self.service.config)):
-            yield "Share public modules with any LAN node, which sees the ones you download."
+            yield "Share public modules on every network, with any node, which sees the ones you download."
 
     def go_steps(self) -> Iterator[str]:
         """Yield one sentence for each change to Go's settings, and for what they require of the system."""

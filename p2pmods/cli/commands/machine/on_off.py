@@ -30,6 +30,7 @@ from p2pmods.cli.terminal.output import confirm, echo, print_messages, print_row
 from p2pmods.cli.terminal.streams import is_stdin_terminal
 from p2pmods.config.state.off_record import is_off
 from p2pmods.config.state.setup_record import read_setup_record
+from p2pmods.node.control.nearby_report import OPEN_EVERYWHERE, closing_advice, is_open_everywhere
 from p2pmods.node.control.verdict import go_report
 from p2pmods.store.datadir.lifecycle import is_locked
 
@@ -153,6 +154,9 @@ def _turn_on(directory: Path, advice: str, *, was_frozen: bool, saves_variables:
     else:
         rows.append(("Go", AWAITS_EDITS if is_left_to_user else "uses the node"))
         notes = list(setup_warnings(done))
+    if is_open_everywhere(outcome.node.get("peers")):
+        rows.append(("LAN", OPEN_EVERYWHERE))
+        notes.append(f"hint: {closing_advice()}")
     was_on = not was_off and not (done.service and done.service.lines)
     echo("p2pmods is on, and its setup was repaired." if repairs else f"p2pmods is {'already ' * was_on}on.")
     print_rows(rows)

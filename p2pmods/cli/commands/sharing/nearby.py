@@ -16,6 +16,7 @@ from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.commands.machine.on_off import can_set_up_alone, on, set_up_alone
 from p2pmods.cli.installer.service.lifecycle import load_node_settings
 from p2pmods.cli.options import data_option, with_default, yes_option
+from p2pmods.cli.report.mesh import nearby_hints
 from p2pmods.cli.report.nearby import nearby_texts
 from p2pmods.cli.terminal.output import echo, hint_lines, print_messages, require_yes
 from p2pmods.config.state.joined_swarms import read_memberships
@@ -29,7 +30,7 @@ from p2pmods.store.datadir.node_leases import is_leased
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.base.reports.mesh import NearbyResponse
+    from p2pmods.base.reports.mesh import NearbyResponse, PeersReport
 
 PEER_TIMEOUT: Final = 3.0  # seconds to wait for the first peer
 SETTLE_DELAY: Final = 0.5  # seconds that the first peer gets to introduce the others
@@ -73,7 +74,7 @@ def nearby(address: str | None, period: str | None, data: Path | None, *, skip_c
         if report and report["peers"]:
             time.sleep(SETTLE_DELAY)
             report = node.get("nearby")["nearby"]
-        swarms = node.get("swarms")["swarms"]
+        peers: PeersReport = node.get("peers")
     if response["permanent"]:
         _print_permanent()
     elif report is None:
@@ -83,9 +84,12 @@ def nearby(address: str | None, period: str | None, data: Path | None, *, skip_c
             ("" if report["active"] else "sharing is ", "sharing ", ""), nearby_texts(report), strict=False
         ):
             echo(f"{(lead + text)[0].upper()}{(lead + text)[1:]}.")
-        for entry in (entry for swarm in swarms if swarm["name"] == PUBLIC for entry in swarm.get("unreached", [])):
+        public = [swarm for swarm in peers["swarms"] if swarm["name"] == PUBLIC]
+        for entry in (entry for swarm in public for entry in swarm.get("unreached", [])):
             problem = printable(f"cannot connect to {entry['address']} yet: {entry['reason']}", 300)
             print_messages([f"warning: {problem}", *hint_lines(UNREACHABLE_PEER_HINT)])
+        if report["address"] is None:
+            print_messages(hint_lines(*nearby_hints(peers)))
 
 
 def _parse_duration(text: str | None) -> float:

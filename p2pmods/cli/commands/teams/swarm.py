@@ -296,7 +296,7 @@ def _join_public(directory: Path) -> None:
             if error.status == HTTPStatus.BAD_REQUEST:
                 raise NodeTooOld from error
             raise
-    echo("Joined the public swarm. This node shares public modules with any p2pmods node on its network.")
+    echo("Joined the public swarm. This node shares public modules with any p2pmods node, on every network.")
     if response["problem"] is not None:
         print_messages([f"warning: peer sharing is off: {response['problem']}"])
 

@@ -48,12 +48,15 @@ async def _reach(node: NodeServices, _request: ControlRequest) -> ReachReport:
 
 @route("GET", "peers")
 async def _peers(node: NodeServices, _request: ControlRequest) -> PeersReport:
-    return {
+    report: PeersReport = {
         **node.commands.mesh_commands.peers(),
         "swarms": node.swarms.report(),
         "all_peers": node.commands.mesh_commands.peers_in_all_swarms(),
         "compiled": node.compiled_traffic(),
     }
+    if (nearby := node.swarms.nearby()["nearby"]) is not None:
+        report["nearby"] = nearby
+    return report
 
 
 @route("GET", "offered")

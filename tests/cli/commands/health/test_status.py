@@ -15,6 +15,7 @@ import trio
 from p2pmods.cli.client.control_api import http_request
 from p2pmods.cli.commands.health.status import format_status, next_step
 from p2pmods.cli.commands.sharing.peers_offered_pause import format_offered, format_peers
+from p2pmods.cli.report.mesh import mesh_advice
 from p2pmods.cli.report.status_summary import summary_lines
 from p2pmods.config.state.setup_record import SetupRecord, write_setup_record
 from p2pmods.config.values.values import Address
@@ -74,6 +75,35 @@ def test_summary_starts_with_the_verdict_and_tells_teammates_from_other_peers() 
     assert row(text, "Saved today") == "64 MB of downloads (from peers) and 362 compiled packages from teammates"
     closed = running(swarms=[OFFICE], mesh={**MESH, "swarm": "office"}, peers=[])
     assert row("\n".join(summary(closed)), "LAN").startswith("closed")
+
+
+NEARBY = {"active": True, "until": 4e9, "interface": "eth0", "address": None, "peers": 0}
+
+
+@pytest.mark.parametrize("api", [API, None])
+def test_only_a_permanent_member_of_the_public_swarm_is_open_on_every_network(api: str | None) -> None:
+    text = "\n".join(summary(running(api=api)))
+    assert row(text, "LAN").startswith("open on every network")
+    assert "swarm leave public" in text
+    team_only = running(api=api, swarms=[OFFICE], mesh={**MESH, "swarm": "office"}, peers=[])
+    for report in (running(api=api, nearby=NEARBY), team_only):
+        text = "\n".join(summary(report))
+        assert "every network" not in text
+        assert "swarm leave public" not in text
+
+
+def test_a_node_without_peers_says_how_to_name_an_address() -> None:
+    alone = {"swarms": [{**PUBLIC, "members": 0}], "peers": []}
+    [permanent] = mesh_advice(running(**alone))
+    assert "config set peers ADDRESS" in permanent
+    assert "p2pmods nearby 10.0.0.5:3071" in permanent
+    [limited] = mesh_advice(running(**alone, nearby=NEARBY))
+    assert "nearby ADDRESS" in limited
+    assert f"hint: {limited}" in summary(running(**alone, nearby=NEARBY))
+    team = {**OFFICE, "members": 0, "nodes": []}
+    [teammate] = mesh_advice(running(swarms=[team], mesh={**MESH, "swarm": "office"}, peers=[]))
+    assert "config set peers ADDRESS" in teammate
+    assert mesh_advice(running(nearby={**NEARBY, "peers": 1})) == []
 
 
 def test_a_server_behind_an_ingress_needs_no_local_go_command(tmp_path: Path) -> None:

@@ -69,11 +69,15 @@ async def test_start_says_that_it_opens_the_node_and_on_closes_it_only_with_cons
     ann = machine()
     ann.env |= {"P2PMODS_SUMDB": "sum.golang.org", "P2PMODS_OFFLINE": "on"}
     assert "open to the LAN" in await succeeds(ann, "start")
-    await succeeds(ann, "on")
+    still_open = await succeeds(ann, "on")
+    assert "open on every network" in still_open
+    assert "swarm leave public" in still_open
     assert ann.node().get("status")["peer"] is not None
     assert "Close your node to the LAN" in await ann.set_up("on")
     assert ann.node().get("status")["peer"] is None
     assert "open to the LAN" not in await succeeds(ann, "start")
+    assert "every network" not in await succeeds(ann, "on")
+    assert "nearby`" in await ann.set_up("init")
 
 
 @pytest.mark.long
