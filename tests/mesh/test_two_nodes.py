@@ -389,7 +389,7 @@ async def test_session_report_counts_providers_by_kind(
     if is_far:
         monkeypatch.setattr(mesh.policy, "is_public", True)
         monkeypatch.setattr(type(mesh.local_addresses), "is_loopback_only", False)
-        monkeypatch.setattr(type(mesh.context.names), "display_names", lambda *_: {})
+        monkeypatch.setattr(mesh.context.names, "is_neighbor", lambda _node: False)
         monkeypatch.setattr(mesh, "_may_see_name", lambda *_: False)
     await cluster.stop(ann)  # A peer that has since left still counts.
     report = await bob.control("DELETE", f"sessions/{session['token']}")
