@@ -209,7 +209,9 @@ async def record_routes(recorder):
         recorder.lines.update(f"json /{name}: .{key}" for key in (await request("GET", f"/-/api/v1/{name}")).json())
     for name in POSTED:
         await request("POST", f"/-/api/v1/{name}", content=b"not JSON")  # 400 shows that the route exists
-    for name in ("swarms/absent", "share"):
+    await request("POST", "/-/api/v1/nearby", content=b"not JSON")
+    recorder.lines.update(keys_of((await request("GET", "/-/api/v1/nearby")).json(), "/nearby: "))
+    for name in ("swarms/absent", "share", "nearby"):
         await request("DELETE", f"/-/api/v1/{name}")
     session = (await request("POST", "/-/api/v1/sessions", json={})).json()
     recorder.lines.update(keys_of(session, "/sessions: "))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from contextlib import contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
@@ -13,7 +13,8 @@ import trio
 from p2pmods.base.concurrency.supervision import Tasks, supervised
 from p2pmods.base.errors import UserError, describe_error
 from p2pmods.base.suggested_commands import suggest
-from p2pmods.config.state.nearby import CLOCK_TOLERANCE, Nearby
+from p2pmods.base.system.linux import MachineEvents
+from p2pmods.config.state.nearby import CLOCK_TOLERANCE, DEFAULT_DURATION, Nearby
 from p2pmods.mesh.discovery.local_network import MAX_UNWATCHED, NetworkGuard, elapsed_time, read_attachments
 from p2pmods.mesh.discovery.network_watch import POLL_INTERVAL
 from p2pmods.node.control.nearby_report import nearby_refusal, saved_report, suspended_report
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
 GATEWAY_TIMEOUT: Final = 3.0  # seconds after which a network counts as having no gateway
 GATEWAY_POLL_INTERVAL: Final = 0.05  # seconds
 MAX_GATEWAY_AGE: Final = 45.0  # seconds for which the response of a gateway counts at the start of a node
+LEAVE_TIME: Final = 0.5  # seconds before the end at which the node says goodbye, so that peers stop dialing it
 SAVE_INTERVAL: Final = 600.0  # seconds between updates of `Nearby.checked`
 
 log = structlog.get_logger()
@@ -77,17 +79,21 @@ class NearbySharing:
             return report
         return {**report, "active": True, "interface": self.guard.interface.name, "peers": len(mesh.connected())}
 
-    async def start(self, seconds: float, address: Address | None) -> None:
-        """Start on this network, in place of any other. On the same one, the mesh goes on. Raises UserError."""
+    async def start(self, seconds: float | None, address: Address | None) -> None:
+        """Start on this network, in place of any other. Raises UserError.
+
+        On the same network, the mesh goes on, and only `seconds` can bring the end forward.
+        """
         if (refusal := nearby_refusal(self._config)) is not None:
             raise refusal
         await load_in_thread()
         attachment = await _identify_network(address, self._listen_host)
         now, old = time.time(), self._watch
-        nearby = Nearby(attachment.network(), now + seconds, now, address)
+        nearby = Nearby(attachment.network(), now + (seconds or DEFAULT_DURATION), now, address)
         with trio.CancelScope(shield=True):
             if old is not None and old.guard is not None and old.is_open_on(attachment):
-                nearby = replace(nearby, network=old.guard.network, address=address or old.nearby.address)
+                until = nearby.until if seconds else max(nearby.until, old.nearby.until)
+                nearby = Nearby(old.guard.network, until, now, address or old.nearby.address)
                 await self._save(nearby)
                 old.renew(nearby)
             else:
@@ -115,16 +121,26 @@ class NearbySharing:
         return watch
 
     async def _run(self, watch: NearbyWatch) -> None:
-        while True:
-            async with self._lock:
-                if self._watch is not watch:
-                    return
-                await self._check(watch)
-            await trio.sleep(min(POLL_INTERVAL, watch.remaining()))
+        with ExitStack() as stack:
+            events = None
+            with suppress(OSError):
+                events = stack.enter_context(closing(MachineEvents()))
+            while True:
+                async with self._lock:
+                    if self._watch is not watch:
+                        return
+                    await self._check(watch)
+                with trio.move_on_after(min(POLL_INTERVAL, max(0.0, watch.remaining() - LEAVE_TIME))):
+                    # React at once, so that connections are reset while the link is still down.
+                    if events is None:
+                        await trio.sleep_forever()
+                    else:
+                        await trio.lowlevel.wait_readable(events)
+                        events.clear()
 
     async def _check(self, watch: NearbyWatch) -> None:
         nearby, guard = watch.nearby, watch.guard
-        if watch.is_over():
+        if watch.remaining() <= LEAVE_TIME:
             log.info("stopped sharing nearby", reason="the time is up")
             await self._end()
             return
@@ -140,8 +156,8 @@ class NearbySharing:
             await self._try_saving(watch.nearby)
 
     async def _end(self) -> None:
-        self.close()
-        await self._update_mesh()
+        with self.ending(when=True):
+            await self._update_mesh()
         await self._try_saving(None)
 
     async def _try_saving(self, nearby: Nearby | None) -> None:
@@ -171,7 +187,7 @@ class NearbySharing:
 class NearbyWatch:
     """Decides whether a `Nearby` applies here and now. `guard` is set while it does.
 
-    Its owner calls `check` every `POLL_INTERVAL`, and runs a mesh that is confined by the guard.
+    Its owner calls `check` at least every `POLL_INTERVAL`, and runs a mesh that is confined by the guard.
     """
 
     def __init__(self, nearby: Nearby, listen_host: str) -> None:

@@ -359,7 +359,7 @@ class Swarms:
         report = self._nearby.report(self._memberships, self.find_mesh(PUBLIC_SWARM))
         return {"nearby": None if self.is_public else report, "permanent": self.is_public}
 
-    async def start_nearby(self, seconds: float, address: Address | None) -> None:
+    async def start_nearby(self, seconds: float | None, address: Address | None) -> None:
         """Join the public swarm on this network, unless the node is in it permanently. Raises UserError."""
         async with self.lock:
             await self._load()  # It raises an error if the saved choice is unknown.

@@ -213,7 +213,7 @@ IPInterface = ipaddress.IPv4Interface | ipaddress.IPv6Interface
 MAX_INTERFACES: Final = 256  # A container host may have thousands, which the mesh does not use.
 _SYSFS: Final = Path("/sys/class/net")
 # On an IPv6-only network, every machine gives itself the same IPv4 placeholder from this range (RFC 7335).
-_PLACEHOLDERS: Final = ipaddress.IPv4Network("192.0.0.0/29")
+PLACEHOLDERS: Final = ipaddress.IPv4Network("192.0.0.0/29")
 
 _PREFERENCE: Final = (InterfaceKind.WIRED, InterfaceKind.WIFI, InterfaceKind.LAN)
 
@@ -393,7 +393,7 @@ def _addresses_by_interface(
     """Pair each interface with its addresses of this IP version (None for any), omitting interfaces with none."""
 
     def is_wanted(ip: IPInterface) -> bool:
-        return version in (None, ip.version) and ip.ip not in _PLACEHOLDERS
+        return version in (None, ip.version) and ip.ip not in PLACEHOLDERS
 
     selected = [(interface, list(filter(is_wanted, interface.addresses))) for interface in interfaces]
     return [(interface, ips) for interface, ips in selected if ips]

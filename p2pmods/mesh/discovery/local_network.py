@@ -18,7 +18,7 @@ from p2pmods.base.system.linux import MachineEvents
 from p2pmods.base.system.linux_links import read_links
 from p2pmods.base.util.addresses import parse_ip
 from p2pmods.config.state.nearby import MAX_MARKS, Network
-from p2pmods.mesh.discovery.interfaces import Interface, InterfaceKind, read_interfaces
+from p2pmods.mesh.discovery.interfaces import PLACEHOLDERS, Interface, InterfaceKind, read_interfaces
 from p2pmods.mesh.discovery.network_watch import POLL_INTERVAL, fingerprint
 
 if TYPE_CHECKING:
@@ -32,11 +32,9 @@ _IP_BOUND_IF, _IPV6_BOUND_IF = 25, 125  # macOS
 
 def elapsed_time() -> float:
     """Read a clock that keeps running during sleep, and that nobody can set."""
-    if sys.platform == "linux":
-        return time.clock_gettime(time.CLOCK_BOOTTIME)
-    if sys.platform == "darwin":
-        return time.clock_gettime(time.CLOCK_MONOTONIC)
-    return time.monotonic()
+    # Python's monotonic clock stops on macOS, but the system's does not. Windows has only the former, which runs on.
+    clock: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
+    return time.monotonic() if clock is None else time.clock_gettime(clock)
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +48,7 @@ class Attachment:
     def network(self, *, max_age: float = float("inf")) -> Network:
         """Describe the network, with the gateways that have responded in the last `max_age` seconds."""
         gateways = [gateway.hardware for gateway in self.gateways if gateway.hardware and gateway.age <= max_age]
-        addresses = self.interface.addresses
+        addresses = [address for address in self.interface.addresses if address.ip not in PLACEHOLDERS]
         routable = [address for address in addresses if not address.is_link_local]
         # Windows reports a temporary address with a prefix length of 128.
         subnets = [
@@ -178,7 +176,8 @@ class NetworkGuard:
 
     def bind(self, sock: socket.socket, port: int = 0) -> None:
         self.restrict(sock)
-        if sys.platform != "win32":
+        system: str = sys.platform
+        if system != "win32":
             sock.bind(("", port))
             return
         # Windows uses an address only on the interface that has it.

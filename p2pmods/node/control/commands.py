@@ -78,7 +78,7 @@ class SwarmControl(Protocol):
     def nearby(self) -> NearbyResponse:
         """Describe the state of `p2pmods nearby`."""
 
-    async def start_nearby(self, seconds: float, address: Address | None) -> None:
+    async def start_nearby(self, seconds: float | None, address: Address | None) -> None:
         """Join the public swarm on this network, unless the node is in it permanently. Raises UserError."""
 
     async def stop_nearby(self) -> None:
@@ -322,8 +322,8 @@ async def _nearby(node: CommandTarget, _request: ControlRequest) -> NearbyRespon
 @route("POST", "nearby")
 async def _start_nearby(node: CommandTarget, request: ControlRequest) -> NearbyResponse:
     seconds, text = request.body.get("seconds"), request.body.get("address")
-    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 1 <= seconds <= MAX_DURATION:
-        raise invalid_field("seconds", f"a number from 1 to {MAX_DURATION:.0f}")
+    if seconds is not None and not (isinstance(seconds, int | float) and 1 <= seconds <= MAX_DURATION):
+        raise invalid_field("seconds", f"a number from 1 to {MAX_DURATION:.0f}, or null")
     with rejecting_value_errors():
         address = None if text is None else parse_one_peer(text)
     await node.swarms.start_nearby(seconds, address)

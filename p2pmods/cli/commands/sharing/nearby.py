@@ -20,7 +20,7 @@ from p2pmods.cli.report.mesh import nearby_hints
 from p2pmods.cli.report.nearby import nearby_texts
 from p2pmods.cli.terminal.output import echo, hint_lines, print_messages, require_yes
 from p2pmods.config.state.joined_swarms import read_memberships
-from p2pmods.config.state.nearby import DEFAULT_DURATION, MAX_DURATION, parse_one_peer
+from p2pmods.config.state.nearby import MAX_DURATION, parse_one_peer
 from p2pmods.config.state.off_record import is_off
 from p2pmods.node.control.health import UNREACHABLE_PEER_HINT
 from p2pmods.node.control.nearby_report import nearby_refusal
@@ -80,10 +80,9 @@ def nearby(address: str | None, period: str | None, data: Path | None, *, skip_c
     elif report is None:
         echo("Sharing nearby has already ended.")
     else:
-        for lead, text in zip(
-            ("" if report["active"] else "sharing is ", "sharing ", ""), nearby_texts(report), strict=False
-        ):
-            echo(f"{(lead + text)[0].upper()}{(lead + text)[1:]}.")
+        audience, end, *count = nearby_texts(report)
+        sentences = [audience if report["active"] else f"sharing is {audience}", f"sharing {end}", *count]
+        print_messages(f"{text[0].upper()}{text[1:]}." for text in sentences)
         public = [swarm for swarm in peers["swarms"] if swarm["name"] == PUBLIC]
         for entry in (entry for swarm in public for entry in swarm.get("unreached", [])):
             problem = printable(f"cannot connect to {entry['address']} yet: {entry['reason']}", 300)
@@ -92,9 +91,9 @@ def nearby(address: str | None, period: str | None, data: Path | None, *, skip_c
             print_messages(hint_lines(*nearby_hints(peers)))
 
 
-def _parse_duration(text: str | None) -> float:
+def _parse_duration(text: str | None) -> float | None:
     if text is None:
-        return DEFAULT_DURATION
+        return None
     parts = re.findall(_DURATION_PART, text) if re.fullmatch(f"(?:{_DURATION_PART})+", text) else []
     seconds = sum(float(number) * _UNITS[unit] for number, unit in parts)
     if not 1 <= seconds <= MAX_DURATION:

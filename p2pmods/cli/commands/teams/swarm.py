@@ -285,7 +285,7 @@ def join(words: Sequence[str], data: Path | None) -> None:
 
 
 def _join_public(directory: Path) -> None:
-    if _is_member(directory, PUBLIC):
+    if _is_member(directory, PUBLIC) and Memberships.read(directory).nearby is None:
         echo("This node is already in the public swarm.")
         return
     _restart_if_outdated_and_alone(directory)
