@@ -205,7 +205,7 @@ class PeerFetcher:
         """Return the "peers" line of the error for `key`: which peers are online, and which one had the file last."""
         asked = [mesh for mesh in self.meshes() if mesh.policy.may_ask(key.module.path)]
         if not asked:
-            reason = "the module is private" if self._meshes() else "this node is in no swarm"
+            reason = "the module is private or possibly private" if self._meshes() else "this node is in no swarm"
             return Unavailable(PEERS, f"skipped because {reason}")
         kind = FileKind.MOD if key.kind is FileKind.INFO else key.kind
         sightings = filter(None, (mesh.lookups.last_seen.last(FileKey(key.module, kind)) for mesh in asked))
