@@ -33,6 +33,8 @@ from simulations.lab import (
 )
 from simulations.lab.caddy_subsets import make_subsets
 from simulations.lab.commute import runner as commute_runner
+from simulations.lab.conference import runner as conference
+from simulations.lab.conference.program import real_program, tiny_program
 from simulations.lab.day import runner as day_runner
 from simulations.lab.day.catalog import real_catalog, synthetic_catalog
 from simulations.lab.day.company import Via
@@ -295,6 +297,13 @@ def _crowd(options: argparse.Namespace, base: Path) -> int:
     return _report_checks(options, checks)
 
 
+def _conference(options: argparse.Namespace, base: Path) -> int:
+    cases = _chosen(options.only, {case.value: case for case in conference.Case})
+    program = real_program(options.cache, options.upstream) if options.real else tiny_program(base, _go())
+    checks = conference.run_cases(cases, program, base, _go(), options.attendees, options.checkout)
+    return _report_checks(options, checks)
+
+
 def _venue(options: argparse.Namespace, base: Path, seats: int, uplink_mbit: float) -> AbstractContextManager[Venue]:
     course = real_course(options.cache, options.upstream) if options.real else synthetic_course(base, _go())
     return open_venue(base, course, _go(), seats=seats, uplink_mbit=uplink_mbit, checkout=options.checkout)
@@ -355,6 +364,7 @@ _SCENARIOS: Final = {
     "commute": _commute,
     "workshop": _workshop,
     "crowd": _crowd,
+    "conference": _conference,
     "replication": _replication_cost,
     "quiet": _idle,
     "soak": _soak,
@@ -480,15 +490,17 @@ def _parser() -> argparse.ArgumentParser:
         help=f"use these in `day --only git-down`: {', '.join(User)} (default: all);"
         " in other days, the seeds take them in turn, instead of --private-via",
     )
-    add("--real", action="store_true", help="use real modules in `day`, `workshop` or `crowd`, not generated ones")
+    add("--real", action="store_true", help="use real modules in `day`, `workshop`, `crowd` or `conference`")
     add("--laptops", metavar="KIND,…", help=f"use these laptops in `workshop`: {', '.join(Laptop)} (default: all)")
     add("--students", type=int, default=30, metavar="N", help="run N students in `crowd` (default: %(default)s)")
+    add("--attendees", type=int, default=12, metavar="N", help="run N attendees in `conference` (default: 12)")
     add(
         "--checkout",
         type=Path,
         default=ROOT,
         metavar="DIR",
-        help="run the p2pmods in DIR in `day`, `year`, `commute`, `workshop`, `crowd` or `soak` (default: this one)",
+        help="run the p2pmods in DIR in `day`, `year`, `commute`, `workshop`, `crowd`, `conference` or `soak`"
+        " (default: this one)",
     )
     add("--commands", type=int, default=3000, metavar="N", help="run N commands in `soak` (default: %(default)s)")
     add("--minutes", type=float, default=60, metavar="N", help="spread `soak` over N minutes (default: %(default)s)")

@@ -16,6 +16,7 @@ from typing import Final
 _ALL: Final = 3  # ETH_P_ALL
 _MAX_FRAME_SIZE: Final = 256 << 10  # Bytes. The kernel may merge packets into frames that exceed the MTU.
 _RECEIVE_BUFFER_SIZE: Final = 64 << 20
+_LENGTH: Final = struct.Struct(">I")
 
 
 def capture(file: Path) -> None:
@@ -30,7 +31,16 @@ def capture(file: Path) -> None:
         while True:
             data, sender = sock.recvfrom(_MAX_FRAME_SIZE)
             if sender[0] != "lo":
-                out.write(struct.pack(">I", len(data)) + data)
+                out.write(_LENGTH.pack(len(data)) + data)
+
+
+def read_frames(file: Path) -> list[bytes]:
+    data, frames, at = file.read_bytes(), [], 0
+    while at < len(data):
+        (size,) = _LENGTH.unpack_from(data, at)
+        at += _LENGTH.size + size
+        frames.append(data[at - size : at])
+    return frames
 
 
 if __name__ == "__main__":

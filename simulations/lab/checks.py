@@ -21,3 +21,8 @@ class Check:
         check = cls(name, str(result), str(target), result == target if passed is None else passed)
         print(f"lab: {'ok' if check.passed else 'FAILED'}: {name}: {result}", file=sys.stderr, flush=True)
         return check
+
+    @classmethod
+    def figure(cls, name: str, result: str) -> Check:
+        """Return a result that has no target."""
+        return cls(name, result, "", passed=True)

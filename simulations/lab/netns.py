@@ -30,6 +30,7 @@ _ROUTER_OUTSIDE: Final = "192.31.196.10"
 INTERNAL_UPSTREAM: Final = "10.78.0.9"
 _ROUTER_TO_INSIDE: Final = "10.78.0.10"
 _ROUTER_INSIDE: Final = "10.77.0.1"
+GATEWAY_MAC: Final = "02:00:00:00:00:01"
 _CLONE_NEWNET: Final = 0x40000000
 COMMAND_TIMEOUT: Final = 20.0  # Seconds for one `ip` or `tc` command.
 
@@ -153,12 +154,18 @@ class Lab:
             host.run("sysctl", "-qw", "net.ipv4.conf.all.accept_redirects=0", "net.ipv4.conf.eth0.accept_redirects=0")
             host.run("ip", "route", "add", other.address, "via", _ROUTER_INSIDE)
 
-    def set_client_isolation(self, *, is_enabled: bool) -> None:
-        """Set whether the bridge blocks all traffic between hosts, like an access point with client isolation."""
-        for number in range(1, len(self.hosts) + 1):
-            self.router.run(
-                "bridge", "link", "set", "dev", f"port{number}", "isolated", "on" if is_enabled else "off"
-            )
+    def set_client_isolation(self, *, is_enabled: bool, wired: Host | None = None) -> None:
+        """Set whether the bridge blocks all traffic between hosts, like an access point with client isolation.
+
+        Every host can still reach `wired`.
+        """
+        for number, host in enumerate(self.hosts, start=1):
+            state = "on" if is_enabled and host != wired else "off"
+            self.router.run("bridge", "link", "set", "dev", f"port{number}", "isolated", state)
+
+    def set_gateway_mac(self, address: str) -> None:
+        """Make the LAN look like another network that has the same subnet and gateway address."""
+        self.router.run("ip", "link", "set", "room", "address", address)
 
     def isolate(self, host: Host) -> None:
         """Unplug one machine."""
@@ -242,7 +249,7 @@ def _connect_upstream(upstream: str, router: str) -> None:
     _run("ip", "-n", upstream, "route", "add", "default", "via", _ROUTER_OUTSIDE)
     _run("ip", "-n", router, "link", "add", "room", "type", "bridge", "mcast_snooping", "0")
     # A bridge otherwise takes the address of one of its ports. When that host leaves, the others lose their gateway.
-    _run("ip", "-n", router, "link", "set", "room", "address", "02:00:00:00:00:01")
+    _run("ip", "-n", router, "link", "set", "room", "address", GATEWAY_MAC)
     _configure(router, "room", f"{_ROUTER_INSIDE}/24")
     _run("ip", "netns", "exec", router, "sysctl", "-qw", "net.ipv4.ip_forward=1")
 

@@ -11,7 +11,7 @@ from simulations.bench.children import BenchFailed
 from simulations.bench.process_usage import read_usage
 from simulations.lab.checks import Check
 from simulations.lab.workshop.instructor import sharing
-from simulations.lab.workshop.terminal import open_terminal
+from simulations.lab.workshop.terminal import failed_commands, open_terminal
 
 if TYPE_CHECKING:
     from simulations.lab.workshop.course import Step
@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 UPLINK_MBIT: Final = 5.0
 MAX_COPIES: Final = 1.1
 MAX_MEMORY_MB: Final = 200
-_QUIET_SECONDS: Final = 3.0
-_QUIET_BYTES: Final = 2000  # An idle uplink carries less than this in that time.
 
 
 def measure(venue: Venue) -> list[Check]:
@@ -46,15 +44,11 @@ def measure(venue: Venue) -> list[Check]:
         students = venue.all_at_once(lambda laptop: _attend(venue, laptop, line), laptops)
         together = time.monotonic() - start
         students_cpu = _children_cpu() - cpu_before
-        downloaded = _bytes_when_quiet(venue) - before
+        downloaded = venue.uplink_bytes_when_quiet() - before
         usage = read_usage(json.loads((instructor.data / "node.json").read_text())["pid"])
     if usage is None:
         raise BenchFailed("the instructor's node has exited")
 
-    pairs = [pair for outcomes in students for pair in zip(outcomes, expected, strict=True)]
-    failures = [failure for outcome, wanted in pairs if (failure := outcome.failure(wanted))]
-    for failure in dict.fromkeys(failures):
-        print(f"FAILED: {failure}")
     copies = downloaded / one_copy
     peak = usage.peak / 1e6
     figures = {
@@ -66,12 +60,12 @@ def measure(venue: Venue) -> list[Check]:
         "CPU time of the node": f"{usage.cpu:.1f} s",
     }
     return [
-        Check.of(f"failed commands, of {len(pairs)}", len(failures), 0),
+        failed_commands(students, expected),
         Check.of("copies from the upstream", f"{copies:.3f}", f"at most {MAX_COPIES}", passed=copies <= MAX_COPIES),
         Check.of(
             "peak memory of the node", f"{peak:.0f} MB", f"under {MAX_MEMORY_MB} MB", passed=peak < MAX_MEMORY_MB
         ),
-        *(Check(name, figure, "", passed=True) for name, figure in figures.items()),
+        *(Check.figure(name, figure) for name, figure in figures.items()),
     ]
 
 
@@ -86,13 +80,3 @@ def _attend(venue: Venue, laptop: Workstation, line: Step) -> list[Outcome]:
 def _children_cpu() -> float:
     times = os.times()
     return times.children_user + times.children_system
-
-
-def _bytes_when_quiet(venue: Venue) -> int:
-    """Wait for the node's background downloads, which count too."""
-    while True:
-        before = venue.uplink_bytes()
-        time.sleep(_QUIET_SECONDS)
-        after = venue.uplink_bytes()
-        if after - before < _QUIET_BYTES:
-            return after

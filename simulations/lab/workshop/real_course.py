@@ -20,7 +20,7 @@ from simulations.lab.workshop.keys import with_lab_keys
 from simulations.lab.workshop.mirror import publish, write_metadata
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
     from pathlib import Path
 
 _COBRA: Final = "github.com/spf13/cobra"
@@ -49,8 +49,7 @@ def real_course(cache: Path, upstream: str | None) -> Course:
     if not course.modules.exists():
         draft = cache / "workshop-draft"
         shutil.rmtree(draft, ignore_errors=True)
-        _download(course, upstream, draft)
-        _extract_records(draft)
+        record_downloads(_download_steps(course), upstream, draft)
         _replace_toolchain_keys(draft)
         publish(draft, _NEW_COBRA, _read_zip(draft, _OLD_COBRA))
         write_metadata(draft)
@@ -58,7 +57,8 @@ def real_course(cache: Path, upstream: str | None) -> Course:
     return course
 
 
-def _download(course: Course, upstream: str | None, modules: Path) -> None:
+def record_downloads(steps: Iterable[Step], upstream: str | None, modules: Path) -> None:
+    """Run `steps` with `go` alone, and write the files and checksum records that they download to `modules`."""
     with open_workspace(FULL) as workspace:
         home = workspace.disk
         (home / "gitconfig").write_text("[user]\nname = author\nemail = author@example.com\n")
@@ -66,13 +66,14 @@ def _download(course: Course, upstream: str | None, modules: Path) -> None:
         environ = workspace.environ(
             proxy, GOMODCACHE=str(home / "mod"), GOTOOLCHAIN="auto", GIT_CONFIG_GLOBAL=str(home / "gitconfig")
         )
-        for step in _download_steps(course):
+        for step in steps:
             directory = home / step.directory
             directory.mkdir(exist_ok=True)
             command = ["sh", "-c", step.command]
             with Child(command, directory=directory, environ=environ, deadline=FULL.download_deadline) as shell:
                 shell.finish()
         shutil.copytree(home / "mod/cache/download", modules, ignore=shutil.ignore_patterns("*.lock", "*.ziphash"))
+    _extract_records(modules)
 
 
 def _download_steps(course: Course) -> Iterator[Step]:

@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.workspace import LAPTOP_CORES
+from simulations.lab.checks import Check
 from simulations.lab.machines import PROCESS_TIMEOUT
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from simulations.lab.workshop.course import Step
     from simulations.lab.workstation import Workstation
@@ -43,6 +44,15 @@ class Outcome:
                 lines = set(text.splitlines()) ^ set(self.effects[name].splitlines())
                 return f"{self.step}: not the same {name} as with `go` alone: {sorted(lines)[:4]}"
         return ""
+
+
+def failed_commands(laptops: Iterable[Sequence[Outcome]], expected: Sequence[Outcome]) -> Check:
+    """Compare each laptop's outcomes with those of `go` alone, and print the distinct failures."""
+    pairs = [pair for outcomes in laptops for pair in zip(outcomes, expected, strict=True)]
+    failures = [failure for outcome, wanted in pairs if (failure := outcome.failure(wanted))]
+    for failure in dict.fromkeys(failures):
+        print(f"FAILED: {failure}")
+    return Check.of(f"failed commands, of {len(pairs)}", len(failures), 0)
 
 
 class Terminal:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -31,17 +32,19 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 R = TypeVar("R")
 
+_REPOSITORIES: Final = "company/repositories"
 _RECORDS_PER_STEP: Final = 300  # More than one tile.
 RECORDS_PER_WEEK: Final = 66_000  # More than one tile of the second level.
+_QUIET_SECONDS: Final = 3.0
+_QUIET_BYTES: Final = 2000  # An idle uplink carries less than this in that time.
 
 
 @dataclass(frozen=True, slots=True)
-class Venue:
-    """The lab's first host is the instructor's, and the others are the students' seats."""
+class Hall:
+    """The lab's first host is the instructor's or organizer's, and the others are the seats."""
 
     lab: Lab
     base: Path
-    course: Course
     upstream: RunningUpstream
     servers: Servers
     go: Path
@@ -51,6 +54,10 @@ class Venue:
     @property
     def seats(self) -> tuple[Host, ...]:
         return self.lab.hosts[1:]
+
+    @property
+    def repositories(self) -> Path:
+        return self.base / _REPOSITORIES
 
     def laptop(self, name: str, host: Host) -> Workstation:
         """Create a laptop that has never downloaded a module. Its home directory has a space in its name."""
@@ -83,28 +90,53 @@ class Venue:
         (link,) = json.loads(self.lab.router.output("ip", "-json", "-stats", "link", "show", "outside"))
         return sum(link["stats64"][direction]["bytes"] for direction in ("rx", "tx"))
 
+    def uplink_bytes_when_quiet(self) -> int:
+        """Like `uplink_bytes`, after the nodes' background downloads, which count too."""
+        while True:
+            before = self.uplink_bytes()
+            time.sleep(_QUIET_SECONDS)
+            after = self.uplink_bytes()
+            if after - before < _QUIET_BYTES:
+                return after
+
+
+@dataclass(frozen=True, slots=True)
+class Venue(Hall):
+    """A hall in which a course is taught."""
+
+    course: Course
+
 
 @contextmanager
 def open_venue(
     base: Path, course: Course, go: Path, *, seats: int, uplink_mbit: float, checkout: Path = ROOT
 ) -> Iterator[Venue]:
+    """Like `open_hall`, with the course's modules except for its late release."""
+    with open_hall(base, course.modules, go, seats=seats, uplink_mbit=uplink_mbit, checkout=checkout) as hall:
+        hall.upstream.query(f"withhold {course.added}@{course.release}")
+        yield Venue(hall.lab, base, hall.upstream, hall.servers, hall.go, hall.checkout, hall.environ, course)
+
+
+@contextmanager
+def open_hall(
+    base: Path, modules: Path, go: Path, *, seats: int, uplink_mbit: float, checkout: Path = ROOT
+) -> Iterator[Hall]:
     """Start the servers. Every process on the laptops is killed afterward."""
     go = trusting_go(go, base / "go")
     checkout = trusting_checkout(checkout, base / "checkout")
     environ = base_environ(go)
     if sys.dont_write_bytecode:  # Python would compile the copy of p2pmods at every start.
         environ |= {"PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": str(base / "bytecode")}
-    repositories = base / "company/repositories"
+    repositories = base / _REPOSITORIES
     with (
         open_lab(1 + seats, uplink_mbit=uplink_mbit) as lab,
         code_host_names(lab),
         running_code_host(lab, repositories.parent, environ) as (_, tls_environ),
-        running_upstream(lab, course.modules, environ, module=growing_upstream.__name__) as upstream,
+        running_upstream(lab, modules, environ, module=growing_upstream.__name__) as upstream,
         ExitStack() as stack,
     ):
         for host in lab.hosts:
             stack.callback(host.kill_processes)
-        upstream.query(f"withhold {course.added}@{course.release}")
         create_repositories(repositories, CODE_HOST)
         servers = Servers(lab.upstream, repositories, [])
-        yield Venue(lab, base, course, upstream, servers, go, checkout, environ | tls_environ)
+        yield Hall(lab, base, upstream, servers, go, checkout, environ | tls_environ)

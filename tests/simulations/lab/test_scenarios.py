@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -40,7 +41,7 @@ def test_every_scenario_has_a_run() -> None:
     here = Path(__file__)
     source = here.read_text(encoding="utf-8")
     others = "".join(file.read_text(encoding="utf-8") for file in here.parent.glob("test_*.py") if file != here)
-    tested = {name for name in _SCENARIOS if f'run(tmp_path, "{name} ' in source}
+    tested = {name for name in _SCENARIOS if re.search(f'run\\(tmp_path, f?"{name} ', source)}
     tested |= {name for name, call in RUN_ELSEWHERE.items() if call in others}
     assert tested == set(_SCENARIOS)
 
@@ -136,3 +137,9 @@ class TestSmallRuns:
         checks = run(tmp_path, "crowd --students 12", may_miss_targets=True)
         assert figure(checks, "failed commands") == 0
         assert figure(checks, "copies from the upstream") < 6  # The modules are so small that overhead dominates.
+
+    @pytest.mark.skipif(not all(map(shutil.which, ("nft", "ss"))), reason="no nft or ss command")
+    @pytest.mark.parametrize("case", ["hack-day", "isolated", "dead-uplink", "afterward"])
+    def test_attendees_share_modules_and_stop_afterward(self, tmp_path: Path, case: str) -> None:
+        checks = run(tmp_path, f"conference --attendees 5 --only {case}")
+        assert {check["passed"] for check in checks if check["target"]} == {True}
