@@ -138,7 +138,7 @@ class Member:
         )
         self.surveys = Surveys(this, self.holders, this, bans)
         self.manifests = TeamManifests(this, self.holders, self.surveys, this, this)
-        self.version_lists = NeighborVersions(this, tuple, self.surveys, lambda _path: [], this)
+        self.version_lists = NeighborVersions(this, tuple, this, self.surveys, lambda _path: [], this)
         rate = ReceiveRate(SlowPeerLimits())
         self.by_hash = HashClient(self.holders, self.surveys, this, ByteCounts(), bans, rate, DownloadLimits())
         self.on(GetByHash, self._send_file)

@@ -30,6 +30,7 @@ from p2pmods.mesh.discovery.redial import RedialRules
 from p2pmods.mesh.membership.address_check import AddressCheck
 from p2pmods.mesh.membership.bans import PeerBans
 from p2pmods.mesh.membership.introductions import Introductions
+from p2pmods.mesh.membership.isolation import Isolation
 from p2pmods.mesh.membership.machine_names import Identification
 from p2pmods.mesh.membership.node_records import NodeRecords
 from p2pmods.mesh.membership.roles_driver import RoleDriver
@@ -154,6 +155,7 @@ class MembershipParts:
     bans: PeerBans
     address_check: AddressCheck
     introductions: Introductions
+    isolation: Isolation
     identification: Identification
     teammates: TeammateStatus
     holders: Holders
@@ -193,11 +195,24 @@ def build_membership(
     records = NodeRecords(roles, provider_records.book)
     bans = PeerBans(links.node_id, links.linked, inputs.context.bad_data)
     address_check = AddressCheck(swim, local_addresses)
-    introductions = Introductions(
-        links, bans, directors=lambda: rendezvous.directors, record=lambda: records.record.raw, limits=limits.members
+    isolation = Isolation(
+        links.linked,
+        lambda: roles.view,
+        is_on_local_subnet=lambda host: local_addresses().is_on_local_subnet(host),
+        may_be_hub=lambda node: not (teammates.is_over_vpn(node) or bans.is_banned_for_bad_data(node)),
+        on_change=lambda: role_driver.wake(),  # bound late, because the driver needs the introductions
     )
-    role_driver = RoleDriver(roles, links, on_role_change)
-    teammates = TeammateStatus(links, role_driver, inputs.policy, inputs.context.own_route)
+    introductions = Introductions(
+        links,
+        bans,
+        isolation,
+        directors=lambda: rendezvous.directors,
+        record=lambda: records.record.raw,
+        record_of=provider_records.book.get,
+        limits=limits.members,
+    )
+    role_driver: RoleDriver = RoleDriver(roles, links, on_role_change, introductions.test_newcomer)
+    teammates: TeammateStatus = TeammateStatus(links, role_driver, inputs.policy, inputs.context.own_route)
     holders = Holders(
         links,
         inputs.policy,
@@ -217,6 +232,7 @@ def build_membership(
         bans=bans,
         address_check=address_check,
         introductions=introductions,
+        isolation=isolation,
         identification=Identification(
             links,
             inputs.context.names,
@@ -260,6 +276,7 @@ def build_transfer(
         context.peer_files,
         policy,
         membership.teammates.is_over_vpn,
+        membership.isolation.is_hub_link,
         context.rate_limiter,
         context.on_uploaded,
         limits.upload,
@@ -364,7 +381,9 @@ def build_directory(
         coordinator.advertiser,
         policy,
         lambda home, stop: zip_claims.on_stop(home, stop),  # bound late, because the claims need the client
-        DirectorForwarding(links, rendezvous, on_director_unresponsive, limits.download),
+        DirectorForwarding(
+            links, rendezvous, membership.isolation, policy, on_director_unresponsive, limits.download
+        ),
         on_notice=on_notice,
     )
     zip_claims: OpenClaims = OpenClaims(swarm, client, claims, context.capabilities, lambda: records.record.raw)
@@ -381,7 +400,7 @@ def build_directory(
         store_advertiser=store_advertiser,
         replication=replication,
         version_lists=NeighborVersions(
-            links, membership.directors, membership.surveys, context.peer_files.versions, policy
+            links, membership.directors, client.forwarding, membership.surveys, context.peer_files.versions, policy
         ),
         manifests=TeamManifests(links, membership.holders, membership.surveys, policy, context.peer_files),
     )

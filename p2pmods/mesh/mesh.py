@@ -34,7 +34,7 @@ from p2pmods.mesh.discovery.mdns import Mdns
 from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.mesh.links.pool import LinkRules, Links
 from p2pmods.mesh.links.unwelcome import OtherSecret
-from p2pmods.mesh.messages import GetRoute
+from p2pmods.mesh.messages import GetRoute, ListClients
 from p2pmods.mesh.sumdb_peers import SumdbPeers
 from p2pmods.mesh.upload_rate import VPN_RATE, upload_rate
 from p2pmods.protocol.identity.key import node_id as id_of_key
@@ -104,7 +104,9 @@ class Mesh:
             settings.peer_listen, settings.data, start.ports, self.confinement
         )
         self._build(MeshInputs(swarm, key, store, policy, settings, start, context, entropy, now), relayed)
-        self.sumdb_peers = SumdbPeers(self.links, self.lookups, self.bans.homes, context.answer_sumdb, policy)
+        self.sumdb_peers = SumdbPeers(
+            self.links, self.directory.forwarding, self.lookups, self.bans.homes, context.answer_sumdb, policy
+        )
         self._publish_addresses(self._read_local_addresses())
         self.sender.rate_limiter.rate = upload_rate(settings.upload_limit, self.local_addresses.kinds)
         self.sender.vpn_rate_limiter.rate = VPN_RATE if settings.upload_limit.is_automatic else None
@@ -149,6 +151,7 @@ class Mesh:
         self.members, self.roles = membership.swim, membership.roles
         self.records = membership.records
         self.bans = membership.bans
+        self.isolation = membership.isolation
         self.holders = membership.holders
         self.teammates = membership.teammates
         self._surveys = membership.surveys
@@ -257,7 +260,7 @@ class Mesh:
 
     def outdated(self) -> set[str]:
         """Return the linked peers that need an upgrade. A team works without the optional requests."""
-        optional = {Survey, GetUnsigned, GetWitnesses, GetRoute, AskRecordByPrefix}
+        optional = {Survey, GetUnsigned, GetWitnesses, GetRoute, AskRecordByPrefix, ListClients}
         return {node for node in self.links.linked() if self.links.outdated.get(node, set()) - optional}
 
     def suppliers(self) -> frozenset[str]:
@@ -314,6 +317,7 @@ class Mesh:
     def _on_linked(self, node: str) -> None:
         """Handle a new link to `node`, whichever side dialed."""
         self.bans.unban(node)
+        self.isolation.on_linked(node)
         self._identification.identify_to(node)
         self.teammates.report_to(node)
         self._remember_addresses(node)
@@ -325,6 +329,7 @@ class Mesh:
 
     def _on_unlinked(self, node: str) -> None:
         self.teammates.on_unlinked(node)
+        self.isolation.on_unlinked(node)
         self._discovery.on_unlinked(node)
         self._coordinator.on_unlinked(node, now=trio.current_time())
         self.directory.wake()
@@ -413,6 +418,7 @@ class Mesh:
     def _reconcile(self) -> None:
         """Apply the node's current role to the other state machines, and wake the drivers of those that changed."""
         before = self._coordinator.discovery_effort
+        self.roles.machine.set_hubs(self.isolation.hubs(), now=trio.current_time())
         if self._coordinator.reconcile(now=trio.current_time()):
             self.directory.wake()
             self.directory.server.wake()

@@ -41,6 +41,25 @@ class FindFor(GetByHash):
     """A request that a director get a file from any peer that it can reach. The response is as for GetByHash."""
 
 
+MAX_LISTED_CLIENTS: Final = 64
+
+
+@message(60)
+class ListClients:
+    """An isolated node's request to its hub for the others that it cannot reach. The response is Clients."""
+
+
+@message(61)
+class Clients:
+    """The nodes to which the hub forwards queries; see ForwardToHome."""
+
+    nodes: tuple[str, ...] = checked(at_most(MAX_LISTED_CLIENTS))
+
+    def __post_init__(self) -> None:
+        if any(len(node) != NODE_ID_SIZE for node in self.nodes):
+            raise ValueError("invalid node ID")
+
+
 # The outcomes of an introduction.
 LINKED: Final = 0
 NOT_CONNECTED: Final = 1  # The director has no link to the target node.

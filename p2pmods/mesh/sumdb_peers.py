@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
     from p2pmods.go.gomod.module import ModuleVersion
+    from p2pmods.mesh.directory.forwarding import DirectorForwarding
     from p2pmods.mesh.directory.metadata_and_lookups import LookupClient
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
@@ -41,12 +42,14 @@ class SumdbPeers:
     def __init__(
         self,
         links: Links,
+        forwarding: DirectorForwarding,
         lookups: LookupClient,
         bans: BanList,
         reply: Callable[[SumdbRequest], SumdbReply],
         policy: SharingPolicy,
     ) -> None:
         self._links = links
+        self._forwarding = forwarding
         self._lookups = lookups
         self._bans = bans
         self._reply = reply
@@ -58,13 +61,13 @@ class SumdbPeers:
         """Return the nodes to ask, best first: the module's providers, then its homes, then other linked nodes."""
         likely = await self._lookups.likely_peers(module) if module is not None else []
         found = dict.fromkeys([*likely, *sorted(self._links.linked())])
-        banned = self._bans.avoided(now=trio.current_time())
+        banned = self._forwarding.avoided(self._bans)
         return [node for node in found if node not in banned and node != self._links.node_id][:MAX_CANDIDATES]
 
     async def ask(self, node_id: str, request: SumdbRequest) -> object:
         """Return the peer's response. Raise PeerTimeout if the request fails for any reason."""
         try:
-            return await self._links.ask(node_id, request, REQUEST_TIMEOUT)
+            return await self._forwarding.ask(node_id, request, REQUEST_TIMEOUT)
         except MessageWithheld:
             return NotHeld()
         except PeerError as error:

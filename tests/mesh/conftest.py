@@ -36,8 +36,8 @@ def leaves_refuse_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     refusing: set[int] = set()
     on_accepted = Links._on_accepted
 
-    def open_some(listen: Any, data: Any, ports: Any) -> Any:
-        sockets = open_sockets(listen, data, ports)
+    def open_some(listen: Any, data: Any, *others: Any) -> Any:
+        sockets = open_sockets(listen, data, *others)
         if data.name in LEAVES:
             refusing.add(sockets.port)
         return sockets

@@ -11,8 +11,10 @@ import trio
 from p2pmods.base.errors import PeerError
 from p2pmods.mesh.links.adaptive_timeout import AdaptiveTimeout
 from p2pmods.mesh.links.limits import LinkLimits
+from p2pmods.mesh.membership.isolation import Isolation
 from p2pmods.mesh.sharing_policy import OPEN_ACCESS, SharingPolicy
 from p2pmods.mesh.transfer.streaming_gate import StreamingGate
+from p2pmods.protocol.directory.rendezvous import View
 from p2pmods.sources.upstream.sink import BytesSink
 from p2pmods.store.trust.evidence import SumdbProof
 from p2pmods.store.trust.file_verification import ExpectedHash
@@ -25,6 +27,11 @@ if TYPE_CHECKING:
 LOCAL_HOST = "10.9.0.1"
 PEER_HOST = "10.9.0.2"
 SILENCE = object()  # the response of a node that lets the request time out
+
+
+def no_isolation() -> Isolation:
+    """Return the `Isolation` of a node that never counts as isolated, or as a hub."""
+    return Isolation(frozenset, View, is_on_local_subnet=bool, may_be_hub=bool, on_change=lambda: None)
 
 
 @dataclass

@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
     from p2pmods.go.gomod.module import FileKey, ModuleVersion
+    from p2pmods.mesh.directory.forwarding import DirectorForwarding
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.search.holders import Holders
@@ -62,12 +63,14 @@ class NeighborVersions:
         self,
         links: Links,
         directors: Callable[[], Iterable[str]],
+        forwarding: DirectorForwarding,
         surveys: Surveys,
         shareable_versions: Callable[[str], list[str]],
         policy: SharingPolicy,
     ) -> None:
         self._links = links
         self._directors = directors
+        self._forwarding = forwarding
         self._surveys = surveys
         self._shareable_versions = shareable_versions
         self._policy = policy
@@ -94,12 +97,12 @@ class NeighborVersions:
         return found
 
     async def _ask_neighbors(self, path: str) -> list[tuple[str, ...]]:
-        nodes = neighbors(self._links, self._directors())
+        nodes = dict.fromkeys([*neighbors(self._links, self._directors()), *await self._forwarding.fellow_clients()])
         found: list[tuple[str, ...]] = []
 
         async def ask_one(node: str) -> None:
             try:
-                response = await self._links.ask(node, GetVersions(path), QUERY_TIMEOUT)
+                response = await self._forwarding.ask(node, GetVersions(path), QUERY_TIMEOUT)
             except PeerError:
                 return
             if isinstance(response, Versions):

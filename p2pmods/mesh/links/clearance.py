@@ -33,6 +33,7 @@ _OTHER_TEXT: Final = frozenset({"node", "node_id", "home", "fetcher", "revoked",
 _OTHER_TEXT_BY_CLASS: Final = {
     "Announcement": ("team", "tag", "platform"),
     "Claim": ("avoid", "claimant"),
+    "Clients": ("nodes",),
     "CompiledPackage": ("package",),  # It is inside `module`.
     "Endpoint": ("host",),
     "Entry": ("signer",),

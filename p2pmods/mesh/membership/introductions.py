@@ -21,6 +21,7 @@ from p2pmods.base.util.token_bucket import PeerRateLimiter
 from p2pmods.mesh.messages import LINKED, NOT_CONNECTED, UNREACHABLE, DialFor, Introduce, Introduced
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.records import Endpoint, open_record
+from p2pmods.protocol.roles.machine import LEAF_LINKS
 from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
 
 if TYPE_CHECKING:
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.membership.bans import PeerBans
+    from p2pmods.mesh.membership.isolation import Isolation
     from p2pmods.protocol.identity.records import NodeRecord
 
 
@@ -65,30 +67,42 @@ class IntroductionLimits(PeerRateLimiter):
 class Introductions:
     """All three sides of an introduction: it requests them, forwards them as a director, and dials back.
 
-    `record` returns this node's signed record.
+    `record` returns this node's signed record, and `record_of` that of another node if it is known.
     """
 
     def __init__(
         self,
         links: Links,
         bans: PeerBans,
+        isolation: Isolation,
         *,
         directors: Callable[[], frozenset[str]],
         record: Callable[[], bytes],
+        record_of: Callable[[str], bytes | None],
         limits: MemberLimits,
     ) -> None:
         self._links = links
         self._directors = directors
         self._record = record
+        self._record_of = record_of
         self._bans = bans
-        self.relay_only_nodes = bans.relay_only_nodes
+        self._isolation = isolation
         self._limits = IntroductionLimits(limits)
         links.on(Introduce, self._handle_introduce)
         links.on(DialFor, self._handle_dial_for)
 
     def directors_for(self, node: str) -> tuple[str, ...]:
         """Return the directors that probably have a link to `node`, most likely first."""
-        return homes(node.encode(), self._directors() - {self._links.node_id, node}, MAX_DIRECTORS_TRIED)
+        directors = self._directors() - {self._links.node_id, node}
+        ranked = homes(node.encode(), directors, MAX_DIRECTORS_TRIED)
+        linked = self._links.linked() & directors
+        # A node with fewer links than a leaf keeps may be isolated, and then reaches no other director.
+        preferred = self._isolation.hubs() or (sorted(linked) if len(linked) < LEAF_LINKS else ())
+        return tuple(other for other in dict.fromkeys([*preferred, *ranked]) if other in directors)
+
+    def needs_relay(self, node: str) -> bool:
+        """Return whether this node is isolated from `node`, or the two recently failed to connect."""
+        return node in self._bans.relay_only_nodes() or self._isolation.hub_for(node) is not None
 
     async def ask(self, node: str) -> None:
         """Ask `node` to dial this one.
@@ -106,9 +120,26 @@ class Introductions:
                 return
             if outcome == UNREACHABLE:
                 self._bans.needs_relay.ban(node, now=trio.current_time())
+                self._isolation.record_unreachable(node, self._links.addresses(node), director)
                 raise PeerNotReached(node, "unreachable in both directions")
         self._bans.unknown.ban(node, now=trio.current_time())
         raise PeerError(node, "unreachable, and no peer can broker a connection")
+
+    async def test_newcomer(self, node: str) -> None:
+        """As a hub, introduce `node` to one of the isolated clients, so that it learns whether it is isolated too."""
+        linked, clients = self._links.linked(), self._isolation.clients()
+        client = next((other for other in clients if other in linked), None)
+        if client is None or node in clients or not self._limits.allow(node, now=trio.current_time()):
+            return
+        if await self._offer(node, client) == UNREACHABLE:
+            await self._offer(client, node)
+
+    async def _offer(self, node: str, dialer: str) -> int:
+        """Ask `dialer` to dial the linked `node`, and return the outcome."""
+        raw, host = self._record_of(node), self._links.host(node)
+        if raw is None or host is None:
+            return NOT_CONNECTED
+        return await self._forward(node, Introduce(dialer, raw), dialable_endpoints(open_record(raw).record, host))
 
     async def _ask_director(self, director: str, node: str) -> int:
         """Ask one director for an introduction. Return the outcome, or NOT_CONNECTED if the request fails."""
@@ -152,16 +183,19 @@ class Introductions:
         elif not endpoints:
             await call.reply(Introduced(UNREACHABLE))
         else:
-            await call.reply(Introduced(await self._forward(request, endpoints)))
+            await call.reply(Introduced(await self._forward(call.peer, request, endpoints)))
 
-    async def _forward(self, request: Introduce, endpoints: tuple[Endpoint, ...]) -> int:
+    async def _forward(self, requester: str, request: Introduce, endpoints: tuple[Endpoint, ...]) -> int:
         deadline = trio.current_time() + FORWARD_TIMEOUT
         try:
             response = await self._links.request(request.node, DialFor(request.record, endpoints), deadline=deadline)
         except PeerError:
             return NOT_CONNECTED
         await response.discard()
-        return response.message.outcome if isinstance(response.message, Introduced) else NOT_CONNECTED
+        outcome = response.message.outcome if isinstance(response.message, Introduced) else NOT_CONNECTED
+        if outcome == UNREACHABLE:
+            self._isolation.record_clients(requester, request.node)
+        return outcome
 
     async def _handle_dial_for(self, call: PeerRequest) -> None:
         """Dial back to another node at a director's request."""
@@ -180,6 +214,7 @@ class Introductions:
             try:
                 await self._dial(record.node_id, allowed, trio.current_time() + DIAL_TIMEOUT)
             except PeerError:
+                self._isolation.record_unreachable(record.node_id, allowed, call.peer)
                 await call.reply(Introduced(UNREACHABLE))
             else:
                 await call.reply(Introduced(LINKED))

@@ -16,7 +16,7 @@ from p2pmods.protocol.roles.messages import DialBack, DialBackReply, LegacyListD
 from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE, Code
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
     from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
@@ -29,10 +29,17 @@ POLL_TTL: Final = 2 * CROWD_POLL_INTERVAL  # seconds for which a poll shows that
 class RoleDriver:
     """Runs the `Roles` machine's timers and requests over the links, and answers peers' role requests.
 
-    Call `wake` after any call to `machine`.
+    Call `wake` after any call to `machine`. `test_newcomer` runs before a peer is told that it is reachable.
     """
 
-    def __init__(self, machine: Roles, links: Links, on_change: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        machine: Roles,
+        links: Links,
+        on_change: Callable[[], None],
+        test_newcomer: Callable[[str], Awaitable[None]],
+    ) -> None:
+        self._test_newcomer = test_newcomer
         self.machine = machine
         self._links = links
         self._on_change = on_change
@@ -91,6 +98,7 @@ class RoleDriver:
         except (PeerError, ValueError):
             await call.reply(DialBackReply(None))
             return
+        await self._test_newcomer(call.peer)
         await call.reply(DialBackReply(endpoint))
 
     async def _handle_list_directors(self, call: PeerRequest) -> None:

@@ -79,9 +79,12 @@ class ZipReceiver:
     ) -> AbstractContextManager[Callable[[int], None]]:
         """Return a context that yields the progress callback.
 
-        Without a claim, it enforces the slow-peer rule itself.
+        Without a claim, it enforces the slow-peer rule itself. The exception is the relay of a zip that `is_growing`:
+        its fetcher may have reason to pause, which only the claims of the waiting nodes can tell.
         """
-        return abort_if_slow(self._rate, node, is_growing=is_growing) if received is None else nullcontext(received)
+        if received is not None:
+            return nullcontext(received)
+        return nullcontext(lambda _count: None) if is_growing else abort_if_slow(self._rate, node)
 
     def _need_relay(self, holders: list[Provider]) -> bool:
         """Return whether all of the providers are unreachable, so that a director must relay the whole file."""

@@ -91,8 +91,8 @@ class ZipRelay:
                 self._nursery = None
 
     def is_needed(self, node: str) -> bool:
-        """Return whether this node and `node` recently failed to connect to each other."""
-        return node in self._introductions.relay_only_nodes()
+        """Return whether this node and `node` are known to be unable to connect to each other."""
+        return self._introductions.needs_relay(node)
 
     async def ask(self, node: str, wanted: GetFile, *, deadline: float) -> PeerResponse:
         """Request a file from `node` through a director.
@@ -166,17 +166,18 @@ class ZipRelay:
         job = self._in_flight.get(name)
         if job is not None:
             return job
-        if not self._policy.is_uploading or self._nursery is None:
-            return None
-        if (
-            len(self._in_flight) >= self._limits.max_relayed
-            or self._jobs_per_peer[peer] >= self._limits.max_relayed_per_peer
-        ):
+        if not self._policy.is_uploading or self._nursery is None or not self._has_slot(peer):
             return None
         job = self._in_flight[name] = RelayJob(secrets.token_bytes(TOKEN_SIZE))
         self._jobs_per_peer[peer] += 1
         self._nursery.start_soon(self._run, job, name, request, peer)
         return job
+
+    def _has_slot(self, peer: str) -> bool:
+        limits, total, own = self._limits, len(self._in_flight), self._jobs_per_peer[peer]
+        if self._sender.is_hub_link(peer):
+            return total < limits.max_hub_relayed and own < limits.max_hub_relayed_per_peer
+        return total < limits.max_relayed and own < limits.max_relayed_per_peer
 
     async def _run(self, job: RelayJob, name: tuple[FileKey, bytes], request: FetchFor, peer: str) -> None:
         key, _ = name

@@ -7,7 +7,7 @@ from collections import Counter
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Protocol, Self
+from typing import TYPE_CHECKING, Literal, Protocol, Self
 
 import trio
 
@@ -150,7 +150,8 @@ class FileSender:
     the bytes that it has received. It is called with `files` set to 1 when the file is complete.
 
     If `vpn_rate_limiter` has a rate, uploads to teammates over a VPN are *throttled*: they use that limiter and have
-    their own limits on concurrency, so that they never hold up the LAN.
+    their own limits on concurrency, so that they never hold up the LAN. So have the uploads between a hub and its
+    isolated clients, for which `is_hub_link` is true.
     """
 
     def __init__(
@@ -159,6 +160,7 @@ class FileSender:
         peer_files: FilesForPeers,
         policy: SharingPolicy,
         is_over_vpn: Callable[[str], bool],
+        is_hub_link: Callable[[str], bool],
         rate_limiter: UploadRateLimiter,
         on_uploaded: Callable[[str, FileKey, int, int], None],
         limits: UploadLimits,
@@ -168,6 +170,7 @@ class FileSender:
         self.peer_files = peer_files
         self.policy = policy
         self._is_over_vpn = is_over_vpn
+        self.is_hub_link = is_hub_link
         self.rate_limiter = rate_limiter
         self.vpn_rate_limiter = UploadRateLimiter(None)
         self.on_uploaded = on_uploaded
@@ -283,9 +286,7 @@ class FileSender:
         """Call `send` to respond, unless the node is not uploading or has reached its limit of concurrent uploads."""
         if await self.refuse_if_not_uploading(call):
             return
-        is_throttled = self.is_throttled(call.peer)
-        competing = sum(count for peer, count in self._uploads.items() if self.is_throttled(peer) == is_throttled)
-        if competing >= self._limits.max_files or self._uploads[call.peer] >= self._limits.max_files_per_peer:
+        if not self._has_slot(call.peer):
             await call.refuse(BUSY, "too many uploads in progress")
             return
         self._uploads[call.peer] += 1
@@ -295,6 +296,19 @@ class FileSender:
         finally:
             self._uploads[call.peer] -= 1
             self._uploads += Counter()  # Drop the counts that are zero.
+
+    def _has_slot(self, peer: str) -> bool:
+        limits, kind = self._limits, self._kind_of(peer)
+        competing = sum(count for other, count in self._uploads.items() if self._kind_of(other) == kind)
+        if kind == "hub":
+            return competing < limits.max_hub_files and self._uploads[peer] < limits.max_hub_files_per_peer
+        return competing < limits.max_files and self._uploads[peer] < limits.max_files_per_peer
+
+    def _kind_of(self, peer: str) -> Literal["throttled", "hub", "ordinary"]:
+        """Return the group of peers with which `peer` shares the limit on concurrent uploads."""
+        if self.is_throttled(peer):
+            return "throttled"
+        return "hub" if self.is_hub_link(peer) else "ordinary"
 
     async def _send_cached(self, call: PeerRequest, key: FileKey) -> None:
         wanted: GetFile = call.message

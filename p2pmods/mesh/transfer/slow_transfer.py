@@ -22,19 +22,17 @@ if TYPE_CHECKING:
 
 
 @contextmanager
-def abort_if_slow(rate: ReceiveRate, node: str, *, is_growing: bool = False) -> Iterator[Callable[[int], None]]:
+def abort_if_slow(rate: ReceiveRate, node: str) -> Iterator[Callable[[int], None]]:
     """Watch a download from `node`, and raise PeerError if it is too slow.
 
-    The block must call the yielded function with each count of bytes received. If `is_growing` is set, the node is
-    still downloading the file itself, so any progress is enough. That happens in a relay, where the node that
-    requested the relay judges the speed.
+    The block must call the yielded function with each count of bytes received.
     """
     detector = SlowPeerDetector(rate, has_claim=False, now=trio.current_time())
 
     def received(count: int) -> None:
         now = trio.current_time()
         detector.received(count, now=now)
-        scope.deadline = now + rate.limits.max_stall if is_growing else detector.due(now=now)
+        scope.deadline = detector.due(now=now)
 
     with trio.move_on_at(detector.due(now=trio.current_time())) as scope:
         yield received

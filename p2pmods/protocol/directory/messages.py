@@ -350,7 +350,7 @@ class RetryAfter:
 class ForwardToHome:
     """Request from a leaf to its director: forward this encoded Lookup or GetMetadata to `home`.
 
-    The response is the home's.
+    A hub also forwards queries between its isolated clients. The response is that of `home`.
     """
 
     home: str = checked(check_node)

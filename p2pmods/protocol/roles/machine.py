@@ -17,6 +17,7 @@ There is no election, which works because of these rules:
 
 - All nodes rank directors in the same way, using only their signed records.
 - Only a node itself changes its role. A director steps down when it finds that it is outranked.
+- A node that reaches the LAN only through *hubs* stays a leaf (see `mesh/membership/isolation.py`).
 - In crowd mode, each leaf waits for a delay derived from its key before it takes a free seat, so that they do not all
   take it at once.
 """
@@ -123,6 +124,7 @@ class Roles:
         self._preferred: tuple[str, ...] = ()  # the eligible directors that it tries, in order
         self._contacts: BoundedDict[str, _Contact] = BoundedDict(MAX_CONTACTS)
         self._dial_back_peers: dict[str, None] = {}  # peers to ask for a dial-back; the first is being asked
+        self._is_isolated = False
         self._may_be_reached = True  # no dial-back has failed on this network
         self._unasked: BoundedDict[str, None] = BoundedDict(MAX_CONTACTS)  # new peers that have yet to be asked
         self._ask_ids = itertools.count(1)
@@ -169,6 +171,15 @@ class Roles:
         old = self.record.record.flags
         if (new := old & ~among | flags) != old:
             self._publish(new, now)
+            self._update_view(now)
+
+    def set_hubs(self, hubs: tuple[str, ...], *, now: float) -> None:
+        """Be a leaf for as long as this node reaches the others only through these directors."""
+        self._is_isolated = bool(hubs)
+        if self._is_isolated and self.is_director:
+            for hub in hubs:  # The next poll replaces the list.
+                self._lists[hub] = now + LIST_TTL, self._list
+            self._step_down(now)
             self._update_view(now)
 
     def on_connected(self, node: str, *, now: float, always_ask: bool = False) -> None:
@@ -435,7 +446,7 @@ class Roles:
 
     def _is_candidate(self, now: float) -> bool:
         """Return whether this leaf should try to become a director now."""
-        if self.is_director or not self._port:
+        if self.is_director or self._is_isolated or not self._port:
             return False
         if not self._has_seat(self.directors.values()):
             self._seat_free_since = math.inf

@@ -59,7 +59,12 @@ class UploadLimits:
     max_waiting_per_peer: int = 12
     max_relayed: int = 8  # zips that are being relayed, each of which crosses this node's connection twice
     max_relayed_per_peer: int = 2
+    # The same limits between a hub and its isolated clients, where one link carries all zips of a build.
+    max_hub_files: int = 1024
+    max_hub_files_per_peer: int = 96
+    max_hub_relayed: int = 256
+    max_hub_relayed_per_peer: int = 64
     max_followers: int = 24  # per zip, each told of every piece; further nodes are only referred to these
     send_timeout: float = 20.0  # for one request for pieces: enough for the largest at 64 KiB/s
-    relay_timeout: float = 300.0  # for relaying one zip
+    relay_timeout: float = 900.0  # for relaying one zip
     metadata_fetch_timeout: float = 20.0  # for downloading metadata on behalf of a peer

@@ -38,6 +38,7 @@ class PeerFetchLimits:
     max_not_found_entries: int = 4096
     # Rate limit for relayed zips: per second, and a burst of one large build.
     relay_rate_limit: tuple[float, int] = (1 / 10, 2000)
+    max_relayed_bytes: int = 2 << 30  # Bytes of the zips that are being relayed, which are not verified yet.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -47,7 +47,7 @@ from p2pmods.protocol.directory.slow_peer import ReceiveRate, SlowPeerLimits
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint, NodeRecord, sign_record
 from p2pmods.protocol.transfer.limits import DownloadLimits
-from tests.mesh.fakes import SILENCE, FakeLinks
+from tests.mesh.fakes import SILENCE, FakeLinks, no_isolation
 from tests.mesh.link_pools import KEYS, SWARM
 from tests.privacy import FixedPrivacy
 
@@ -105,7 +105,9 @@ class DirectoryHarness:
             self.advertiser,
             self.policy,
             lambda node, stop: self.stops.append((node, stop)),
-            DirectorForwarding(self.links, rendezvous, lambda _node: None, DownloadLimits()),
+            DirectorForwarding(
+                self.links, rendezvous, no_isolation(), self.policy, lambda _node: None, DownloadLimits()
+            ),
         )
 
     async def ask(self, message: object, peer: str = EVE) -> Any:

@@ -79,7 +79,7 @@ async def test_timeout_on_a_tile_is_not_treated_as_bad_data(kind) -> None:
 async def test_home_that_sends_no_tree_head_is_banned_only_briefly() -> None:
     ban_list = BanList()
     links = FakeLinks(response=PeerError("ann", "connection closed by peer"))
-    await SumdbPeers(links, None, ban_list, None, SimpleNamespace(database="sum.example.org")).compare_heads(
+    await SumdbPeers(links, links, None, ban_list, None, SimpleNamespace(database="sum.example.org")).compare_heads(
         "ann", None
     )
     now = trio.current_time()
@@ -99,7 +99,7 @@ async def test_only_time_ends_a_ban_for_bad_data(seed, mock_clock, monkeypatch) 
     for _ in range(200):
         mock_clock.jump(rng.choice([0, 0, 1, 20, 200]))
         peer, bans, now = rng.choice(peers), rng.choice(meshes), trio.current_time()
-        checksums = SumdbPeers(FakeLinks(), None, bans.homes, None, None)
+        checksums = SumdbPeers(FakeLinks(), None, None, bans.homes, None, None)
         match rng.choice(["file", "record", "timeout", "reconnect", "other keys", "network", "restart"]):
             case "file":
                 bans.ban(peer)

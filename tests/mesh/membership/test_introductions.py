@@ -24,7 +24,7 @@ from p2pmods.protocol.directory.bans import MAX_BANS, SHORT_BAN_DURATION
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import Endpoint, NodeRecord, sign_record
-from tests.mesh.fakes import FakeLinks
+from tests.mesh.fakes import FakeLinks, no_isolation
 from tests.mesh.link_pools import KEYS, Echo, ask, endpoint_of, open_link_pools
 from tests.polling import wait_until
 
@@ -54,8 +54,10 @@ async def start_one(pools: LinkPools, key: Ed25519PrivateKey, *, is_reachable=Tr
     introductions = Introductions(
         links,
         PeerBans("", links.linked),
+        no_isolation(),
         directors=lambda: frozenset({DAN}),
         record=lambda: raw,
+        record_of=lambda _node: None,
         limits=MemberLimits(),
     )
     return links
@@ -130,7 +132,9 @@ class IntroductionsHarness:
         self.introductions = Introductions(
             self.links,
             self.bans,  # type: ignore[arg-type]
+            no_isolation(),
             directors=lambda: frozenset(self.directors),
+            record_of=lambda _node: None,
             record=lambda: self.record,
             limits=MemberLimits(),
         )
@@ -196,12 +200,12 @@ async def test_failed_introduction_is_not_repeated_at_once(
     case.links.responses[first] = Introduced(UNREACHABLE)
     with pytest.raises(PeerNotReached):
         await case.ask()
-    assert BOB in case.introductions.relay_only_nodes()
+    assert case.introductions.needs_relay(BOB)
     with pytest.raises(PeerError):
         await case.ask()
     assert len(case.links.requests) == 1  # No other director is asked to retry.
     await trio.sleep(SHORT_BAN_DURATION + 1)
-    assert BOB not in case.introductions.relay_only_nodes()
+    assert not case.introductions.needs_relay(BOB)
     case.links.responses[first] = Introduced(LINKED)
     await case.ask()
 

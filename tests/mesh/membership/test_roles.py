@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -81,7 +82,7 @@ class RolesHarness:
     def listen(self, port: int) -> None:
         self.machine = Roles(ANN, port, self.membership, Random(1), self.links.linked, self.learned.append)
         self.machine.network_changed((Endpoint("10.9.0.1", 7000),), 0, now=trio.current_time())
-        self.roles = RoleDriver(self.machine, self.links, lambda: None)
+        self.roles = RoleDriver(self.machine, self.links, lambda: None, AsyncMock())
 
     def link(self, *nodes: str) -> None:
         for node in nodes:

@@ -24,6 +24,7 @@ from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.transfer.limits import DownloadLimits, UploadLimits
 from p2pmods.protocol.transfer.messages import BUSY, NOT_HELD, ZIP, FileHead, GetFile
 from p2pmods.protocol.wire.codec import decode, encode
+from p2pmods.proxy.ingest.limits import PeerFetchLimits
 from p2pmods.proxy.ingest.spool import Spool
 from p2pmods.sources.upstream.sink import BytesSink
 from simulations.modzips import make_module_zip
@@ -58,6 +59,7 @@ class RelayHarness:
     nursery: trio.Nursery
     links: Any = field(default_factory=FakeLinks)
     stored: set[str] = field(default_factory=set)
+    clients: set[str] = field(default_factory=set)  # the isolated nodes whose hub is Dan
     private: str = "example.org/private"
     downloads: list[Provider | ActiveDownload] = field(default_factory=list)
     jobs: list[RelayJob] = field(default_factory=list)
@@ -69,9 +71,11 @@ class RelayHarness:
     def __post_init__(self) -> None:
         policy = SharingPolicy("sum.example.org", FixedPrivacy(self.private), OPEN_ACCESS, is_public=True)
         peer_files: Any = SimpleNamespace(open_file=self._open, has_by_hash=lambda key, _h1: key in self.found)
-        sender: Any = SimpleNamespace(send_file=self._upload, send_by_hash=self._upload)
+        sender: Any = SimpleNamespace(
+            send_file=self._upload, send_by_hash=self._upload, is_hub_link=self.clients.__contains__
+        )
         self.links.link(BOB)
-        introductions: Any = SimpleNamespace(directors_for=lambda _node: (ANN, DAN), relay_only_nodes=frozenset)
+        introductions: Any = SimpleNamespace(directors_for=lambda _node: (ANN, DAN))
         self.policy = policy
         self.relay = ZipRelay(
             self.links, introductions, policy, peer_files, sender, UploadLimits(), self._download, self._find
@@ -168,6 +172,12 @@ async def test_jobs_per_peer_are_limited(case: RelayHarness) -> None:
     codes = [await case.receive(numbered(number)) for number in range(UploadLimits().max_relayed_per_peer + 2)]
     assert codes == [None] * UploadLimits().max_relayed_per_peer + [BUSY] * 2
     assert await case.receive(numbered(100), peer=ANN) is None
+
+
+async def test_isolated_client_has_a_higher_limit_on_jobs(case: RelayHarness) -> None:
+    case.clients.add(EVE)
+    limit = UploadLimits().max_hub_relayed_per_peer
+    assert [await case.receive(numbered(number)) for number in range(limit + 1)] == [None] * limit + [BUSY]
 
 
 async def test_jobs_are_limited_and_freed(case: RelayHarness) -> None:
@@ -284,6 +294,15 @@ async def test_trickling_provider_times_out_for_relays_and_seeds(autojump_clock:
         await receiving.from_holders(KEY, [holder], PieceBuffer(Spool(_no_temp), open_gate()), None)
 
 
+async def test_relay_waits_for_a_fetcher_that_pauses(autojump_clock: MockClock) -> None:
+    receiving, sink = (
+        FakeRoutes(direct=FakeResponse(BOB, FileHead(None, None), [b"zip"], delay=60)).receiving,
+        BytesSink(),
+    )
+    await receiving.download_whole(KEY, ActiveDownload(BOB, TOKEN, 0), sink)
+    assert sink.getvalue() == b"zip"
+
+
 async def test_provider_must_name_the_object() -> None:
     routes = FakeRoutes(direct=FakeResponse(BOB, FileHead(None, None), [b"zip"]))
     with pytest.raises(PeerError, match="different file"):
@@ -318,6 +337,20 @@ async def test_relayed_zip_is_verified_before_it_is_stored(pair: HostilePair) ->
     assert len(pair.mesh.incoming_files) == 0
     assert pair.mesh.bans.is_banned(pair.eve.node_id)
     await pair.check_store()
+
+
+@pytest.mark.limits(for_peers=PeerFetchLimits(max_relayed_bytes=1000))
+async def test_endless_zip_is_not_relayed_beyond_the_limit_on_bytes(pair: HostilePair) -> None:
+    async def send_forever(call: Any) -> None:
+        await call.reply_stream(FileHead(None, None))
+        while True:
+            await call.send(bytes(400))
+
+    pair.eve.handlers[GetFile] = send_forever
+    key, source = FileKey(pair.next_version(), FileKind.ZIP), ActiveDownload(pair.eve.node_id, TOKEN, 0)
+    with pytest.raises(PeerError, match="limit for relayed bytes"):
+        await pair.mesh.relay.download(key, source, RelayJob(bytes(16)))
+    assert len(pair.mesh.incoming_files) == 0
 
 
 @pytest.mark.usefixtures("reload_at_once")

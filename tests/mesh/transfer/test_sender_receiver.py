@@ -74,6 +74,7 @@ async def test_every_chunk_waits_for_the_upload_cap() -> None:
         peer_files,  # type: ignore[arg-type]
         SharingPolicy("sum.example.org", FixedPrivacy(), OPEN_ACCESS, is_public=True),
         lambda _node: False,
+        lambda _node: False,
         cap,  # type: ignore[arg-type]
         lambda *upload: uploads.append(upload),
         limits=UploadLimits(),
@@ -94,6 +95,7 @@ async def test_large_incoming_file_is_sent_in_pieces(in_pieces: bool, answer: ob
         IncomingFiles(),
         None,  # type: ignore[arg-type]
         SharingPolicy("sum.example.org", FixedPrivacy(), OPEN_ACCESS, is_public=True),
+        lambda _node: False,
         lambda _node: False,
         UploadRateLimiter(None),
         lambda *_upload: None,

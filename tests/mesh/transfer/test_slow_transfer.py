@@ -21,16 +21,14 @@ FULL_DURATION = 100  # seconds that a complete transfer takes
 
 
 @pytest.mark.parametrize(
-    ("count", "interval", "others", "is_growing", "duration"),
+    ("count", "interval", "others", "duration"),
     [
-        (MIN_RATE, 1, 0, False, FULL_DURATION),
-        (10 * MIN_RATE, 10, 0, False, FULL_DURATION),
-        (MIN_RATE // 4, 1, MIN_RATE, False, FULL_DURATION),
-        (MIN_RATE // 2, 1, 0, False, 30),
-        (1, 1, 0, False, 15),
-        (0, math.inf, 0, False, 15),
-        (1, 1, 0, True, FULL_DURATION),
-        (0, math.inf, 0, True, 15),
+        (MIN_RATE, 1, 0, FULL_DURATION),
+        (10 * MIN_RATE, 10, 0, FULL_DURATION),
+        (MIN_RATE // 4, 1, MIN_RATE, FULL_DURATION),
+        (MIN_RATE // 2, 1, 0, 30),
+        (1, 1, 0, 15),
+        (0, math.inf, 0, 15),
     ],
     ids=[
         "at the minimum rate",
@@ -39,15 +37,13 @@ FULL_DURATION = 100  # seconds that a complete transfer takes
         "half rate",
         "trickles",
         "silent",
-        "grows",
-        "does not grow",
     ],
 )
 async def test_transfer_is_aborted_only_when_the_peer_is_too_slow(
-    autojump_clock: MockClock, count: int, interval: float, others: int, is_growing: bool, duration: float
+    autojump_clock: MockClock, count: int, interval: float, others: int, duration: float
 ) -> None:
     rate, started = ReceiveRate(SlowPeerLimits()), trio.current_time()
-    with suppress(PeerError), abort_if_slow(rate, "eve", is_growing=is_growing) as received:
+    with suppress(PeerError), abort_if_slow(rate, "eve") as received:
         while trio.current_time() < started + FULL_DURATION:
             await trio.sleep(interval)
             rate.received(others, now=trio.current_time())

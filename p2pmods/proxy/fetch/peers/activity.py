@@ -68,8 +68,8 @@ class PeerActivity:
         return self.has_many_downloaders() or any(peer != fetcher for peer in self._downloading_peers())
 
     def _is_crowded(self) -> bool:
-        """Return whether a swarm is in crowd mode, where a leaf sees few of the others' requests."""
-        return any(mesh.lookups.is_crowded for mesh in self._meshes())
+        """Return whether this node sees few of the others' requests, as in crowd mode or behind a hub."""
+        return any(mesh.lookups.is_crowded or mesh.isolation.hubs() for mesh in self._meshes())
 
     def _downloading_peers(self) -> set[str]:
         now = trio.current_time()

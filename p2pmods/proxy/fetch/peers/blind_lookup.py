@@ -69,7 +69,8 @@ class BlindLookups:
         return await self._singleflight.get(path, partial(self._ask_peers, mesh, path))
 
     async def _ask_peers(self, mesh: Mesh, path: str) -> bool:
-        attempts = (Attempt(partial(self._ask_peer, mesh, node, path), PEER_HEAD_START) for node in self._peers(mesh))
+        nodes = await self._peers(mesh)
+        attempts = (Attempt(partial(self._ask_peer, mesh, node, path), PEER_HEAD_START) for node in nodes)
         with lag_tolerant_timeout(LOOKUP_TIMEOUT):
             try:
                 self._last_helpful = await race(attempts, recoverable=(PeerError, SourceError, SumdbError))
@@ -79,17 +80,18 @@ class BlindLookups:
             return True
         return False
 
-    def _peers(self, mesh: Mesh) -> list[str]:
+    async def _peers(self, mesh: Mesh) -> list[str]:
         """Return the peers that this node knows to be online, the most promising first."""
-        nodes = dict.fromkeys([*mesh.holders.neighbors(), *mesh.holders.online()])
-        banned = mesh.bans.homes.avoided(now=trio.current_time())
+        clients = await mesh.directory.forwarding.fellow_clients()
+        nodes = dict.fromkeys([*mesh.holders.neighbors(), *mesh.holders.online(), *clients])
+        banned = mesh.directory.forwarding.avoided(mesh.bans.homes)
         return sorted((node for node in nodes if node not in banned), key=lambda node: node != self._last_helpful)
 
     async def _ask_peer(self, mesh: Mesh, node: str, path: str) -> str:
         """Return `node` if it sends a valid record of `path`. Raises NoResult, and the errors of `receive`."""
         for position in range(MAX_PATHS_PER_PREFIX):
             request = AskRecordByPrefix(self._sumdb.name, path_prefix(path), position, *self._sumdb.tree_state())
-            bundle = await mesh.links.ask(node, request, RESPONSE_TIMEOUT)
+            bundle = await mesh.directory.forwarding.ask(node, request, RESPONSE_TIMEOUT)
             module = _subject(bundle) if isinstance(bundle, RecordBundle) else None
             if module is None or path_prefix(module.path) != request.prefix:
                 break

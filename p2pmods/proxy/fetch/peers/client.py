@@ -96,6 +96,8 @@ class RelayFetcher:
         self._disk_limiter = disk_limiter
         self._write_behind = write_behind
         self._rate_limit = TokenBucket(*peer_sumdb.limits.relay_rate_limit)
+        self._max_bytes = peer_sumdb.limits.max_relayed_bytes
+        self._spools: set[Spool] = set()  # of the zips that are being relayed
 
     async def download_by_hash(self, mesh: Mesh, key: FileKey, h1: str) -> None:
         """Fetch a file by hash for a teammate. It is evicted before the files that this machine's builds use."""
@@ -122,8 +124,8 @@ class RelayFetcher:
         await self._disk_limiter.evict_peer_only()
         is_new = not self._store.indexed_copies(key)
         sink = Spool(self._store.temp)
-        with self._stream_prover.gate_for_peers(mesh, key) as gate:
-            incoming = IncomingFile(sink, gate)
+        with self._limit_bytes(mesh, sink) as check_bytes, self._stream_prover.gate_for_peers(mesh, key) as gate:
+            incoming = IncomingFile(sink, gate, lambda _size, _shown, _pause: check_bytes())
             try:
                 with mesh.incoming_files.share(key, job.token, incoming):
                     job.started.set()
@@ -136,6 +138,23 @@ class RelayFetcher:
             except BaseException:
                 sink.discard()
                 raise
+
+    @contextmanager
+    def _limit_bytes(self, mesh: Mesh, spool: Spool) -> Iterator[Callable[[], None]]:
+        """Yield a function that ends the block with PeerError if all relays together have too many bytes."""
+
+        def check() -> None:
+            if sum(other.size for other in self._spools) > self._max_bytes:
+                scope.cancel()
+
+        self._spools.add(spool)
+        try:
+            with trio.CancelScope() as scope:
+                yield check
+        finally:
+            self._spools.remove(spool)
+        if scope.cancelled_caught:
+            raise PeerError(mesh.node_id, "this node has reached its limit for relayed bytes")
 
 
 class PeerFetcher:
