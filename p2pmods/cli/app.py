@@ -166,8 +166,8 @@ _WITHOUT_VERSION_WARNING: Final = (
 def app(ctx: click.Context, version: bool, licenses: bool) -> None:
     """p2pmods is a peer-to-peer Go module proxy for your LAN.
 
-    Each machine runs a node, which caches modules and shares them with your team. You download each module once,
-    verified by its checksum, and keep building when the internet is down.
+    Each machine runs a node, which caches verified modules and shares them. You download each module once, and keep
+    building when the internet is down.
 
     Examples:
       p2pmods on                     # try it alone, closed to the LAN

@@ -70,7 +70,7 @@ def test_the_top_level_help_says_what_p2pmods_is() -> None:
 
 def test_the_help_lists_the_commands_for_a_new_user_first() -> None:
     section = help_text("p2pmods").partition("\nGet started:\n")[2].partition("\n\n")[0]
-    assert [line.split()[0] for line in section.splitlines()][:4] == ["on", "team", "join", "share"]
+    assert [line.split()[0] for line in section.splitlines()][:5] == ["on", "team", "join", "nearby", "share"]
 
 
 def listed_commands(text: str) -> list[str]:

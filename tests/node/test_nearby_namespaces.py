@@ -16,7 +16,18 @@ from tests.cli.sandbox import read_until
 from tests.namespaces import ip, skip_reason
 from tests.polling import wait_until_sync
 
-REASON = skip_reason() or ("" if shutil.which("tcpdump") else "needs tcpdump")
+REASON = skip_reason()
+# Prints the destination port of each TCP or UDP packet that the machine sees.
+CAPTURE = """
+import socket
+sock = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(3))
+print("listening", flush=True)
+while True:
+    packet, (_, ether_type, *_) = sock.recvfrom(2048)
+    protocol, header_size = {0x800: (packet[9], 20), 0x86DD: (packet[6], 40)}.get(ether_type, (0, 0))
+    if protocol in (socket.IPPROTO_TCP, socket.IPPROTO_UDP):
+        print(int.from_bytes(packet[header_size + 2 : header_size + 4]), flush=True)
+"""
 pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.skipif(bool(REASON), reason=REASON)]
 
 
@@ -83,16 +94,15 @@ def test_another_network_sees_nothing_and_coming_back_resumes(lan, tmp_path, gat
         lines = p2pmods("nearby", gateway.partition("/")[0], "--for", "90m").splitlines()
         assert lines[0] == "Anyone on this network (eth0) can see and download your public modules."
         assert "(in 1 h 30 min)" in lines[1]
-        tcpdump = ["ip", "netns", "exec", f"{lan.name}-airport", "tcpdump", "--immediate-mode", "-lni", "eth0"]
-        capture = started([*tcpdump, "tcp or udp"], stderr=subprocess.STDOUT)
-        next(line for line in capture.stdout if line.startswith("listening"))
+        capture = started(["ip", "netns", "exec", f"{lan.name}-airport", sys.executable, "-c", CAPTURE])
+        assert capture.stdout.readline() == "listening\n"
         node.send_signal(signal.SIGSTOP)
         move("far")
         node.send_signal(signal.SIGCONT)
-        assert ".9: UDP, length 0" in capture.stdout.readline()  # It only looks up the gateway.
+        assert capture.stdout.readline() == "9\n"  # It only looks up the gateway.
         assert not is_active()
         move("near")
         wait_until_sync(is_active)
         capture.terminate()
-        assert [line for line in capture.stdout if " IP" in line and ".9: UDP" not in line] == []
+        assert set(capture.stdout) <= {"9\n"}
         assert p2pmods("nearby", "off") == "Stopped sharing nearby.\n"

@@ -184,12 +184,10 @@ class MdnsSession:
 
     async def _open(self, stack: contextlib.AsyncExitStack) -> dict[str, AsyncZeroconf]:
         """Start the library for each of the `_socket_groups`. IPv6 may fail if IPv4 works."""
-        from zeroconf.asyncio import AsyncZeroconf
-
         instances, errors = {}, []
         for family, addresses in _socket_groups(self._local_addresses).items():
             try:
-                instance = instances[family] = AsyncZeroconf(zc=self._new_zeroconf(addresses))
+                instance = instances[family] = self._new_instance(addresses)
             except (OSError, RuntimeError) as error:
                 errors.append(error)
                 continue
@@ -204,9 +202,12 @@ class MdnsSession:
         _check_senders(instances.values(), self._local_addresses)
         return instances
 
-    def _new_zeroconf(self, addresses: list[str]) -> Zeroconf:
+    def _new_instance(self, addresses: list[str]) -> AsyncZeroconf:
         from zeroconf import Zeroconf
+        from zeroconf.asyncio import AsyncZeroconf
 
+        if self._confinement is None:
+            return AsyncZeroconf(interfaces=addresses)
         may_send_to = self._may_send_to
 
         class Confined(Zeroconf):
@@ -214,7 +215,7 @@ class MdnsSession:
                 if may_send_to(addr):
                     super().async_send(out, addr, *arguments, **keywords)
 
-        return (Zeroconf if self._confinement is None else Confined)(interfaces=addresses)
+        return AsyncZeroconf(zc=Confined(interfaces=addresses))
 
     def _may_send_to(self, host: str | None) -> bool:
         """Return whether a confined session may send to `host`, or to the multicast group if that is None."""
