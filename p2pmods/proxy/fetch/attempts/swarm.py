@@ -24,6 +24,7 @@ from p2pmods.base.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.base.concurrency.waiting_clients import has_waiting_client
 from p2pmods.base.errors import P2pmodsError, SourceError, Unavailable
 from p2pmods.go.gomod.module import FileKind
+from p2pmods.proxy.fetch.peers.after_sleep import AfterSleep
 from p2pmods.proxy.fetch.peers.claim_chain import ClaimChain
 from p2pmods.proxy.fetch.peers.head_start import Contest
 from p2pmods.proxy.ingest.fetch_result import FetchResult, synthesized_info
@@ -211,6 +212,7 @@ class SwarmAttempts:
             optional=self.optional,
             upstream=self.upstream,
             on_peer_source=partial(self.sources.block_check.start, self.key),
+            after_sleep=AfterSleep(self.key, partial(peers.directories, self.key.module.path)),
         )
         return await _from_peers(chain.run(meshes))
 

@@ -4,5 +4,5 @@ Open `client.py` first: it downloads public modules through the swarm's director
 go.sum hash, `private_modules.py` downloads private modules from teammates, and `metadata_for_peers.py` holds the
 metadata that this node fetches on behalf of peers. `head_start.py` decides when the upstream starts beside peers,
 from their progress and from what `activity.py` observes. `blind_lookup.py` finds out whether a path is public
-without sending it.
+without sending it, and `after_sleep.py` returns a download to peers when the machine has woken.
 """

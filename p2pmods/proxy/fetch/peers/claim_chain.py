@@ -12,14 +12,15 @@ A zip that comes from the peers of a later swarm is passed on only after it has 
 could get this node banned by its teammates.
 
 A teammate behind a VPN is slower than the upstream, so the chain passes over it at first. If the upstream then fails,
-a second round of claims accepts it.
+a second round of claims accepts it. The claims also start over if a sleep has cut the node off from its peers.
 """
 
 from __future__ import annotations
 
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -32,6 +33,7 @@ from p2pmods.protocol.directory.claimant import FetchFrom, GoUpstream, StreamFro
 from p2pmods.protocol.directory.lease import PROGRESS_TTL
 from p2pmods.protocol.directory.messages import Holding
 from p2pmods.proxy.fetch.peers.client import HeldLease, report_progress
+from p2pmods.proxy.ingest.fetch_result import FetchResult
 from p2pmods.sources.upstream.errors import PolicyRefusal
 
 if TYPE_CHECKING:
@@ -46,13 +48,15 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.slow_peer import Progress
     from p2pmods.proxy.fetch.attempts.optional import OptionalAttempts
     from p2pmods.proxy.fetch.attempts.upstream import UpstreamAttempts
+    from p2pmods.proxy.fetch.peers.after_sleep import AfterSleep
     from p2pmods.proxy.fetch.peers.client import PeerFetcher
     from p2pmods.proxy.fetch.peers.head_start import Contest
-    from p2pmods.proxy.ingest.fetch_result import FetchResult
     from p2pmods.proxy.ingest.spool import Spool
 
     # The zip, and the file through which peers read it if this node downloaded it from the upstream under a lease.
     Obtained = tuple[FetchResult, IncomingFile | None]
+
+_WATCH_DELAY: Final = 0.5  # Seconds. Most claims are over by then, and need no second task.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,10 +71,22 @@ class ClaimChain:
     optional: OptionalAttempts
     upstream: UpstreamAttempts
     on_peer_source: Callable[[], None]
+    after_sleep: AfterSleep
     _passed_over: set[str] = field(default_factory=set)  # teammates behind a VPN that may have the zip
 
     async def run(self, meshes: Sequence[Mesh]) -> FetchResult | SourceError:
         """Claim the zip in `meshes`, in that order. Return the zip, or else why the upstream has failed."""
+        while True:
+            attempts: list[Attempt[FetchResult | SourceError | Sequence[Mesh]]] = [
+                Attempt(partial(self._run_rounds, meshes), head_start=_WATCH_DELAY),
+                Attempt(self.after_sleep.wait_for_swarm),
+            ]
+            outcome = await race(attempts)
+            if isinstance(outcome, (FetchResult, SourceError)):
+                return outcome
+            meshes = outcome
+
+    async def _run_rounds(self, meshes: Sequence[Mesh]) -> FetchResult | SourceError:
         outcome = await self._run_round(meshes)
         if self._passed_over and isinstance(outcome, SourceError) and not isinstance(outcome, PolicyRefusal):
             teams = [mesh for mesh in meshes if not mesh.policy.is_public]
@@ -153,6 +169,7 @@ class ClaimChain:
                             result, incoming = await self._download_for_swarm([*earlier, *own], sharing)
                     else:
                         self.on_peer_source()
+                        self.after_sleep.on_peers()
                         with error_boundary("a download from peers", expected=P2pmodsError):
                             result = await self._receive(mesh, source, claim, buffer, earlier)
                         if result is None:
@@ -207,6 +224,7 @@ class ClaimChain:
         await self.contest.reserve_upstream()
         if (error := self.upstream.error) is not None:
             raise error
+        self.after_sleep.on_upstream(has_lease=bool(leases))
         spool = self.new_spool()
         incoming = sharing.enter_context(self.peers.stream_to_peers(self.key, leases, spool))
         outcome = await self.optional.file(spool, incoming) or await self.upstream.download(spool, incoming)
