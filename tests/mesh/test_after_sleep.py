@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
+from p2pmods.go.gomod.module import FileKey, FileKind
 from p2pmods.mesh.directory.zip_claim import HOLDER, UPSTREAM_FOR_ALL
 from p2pmods.proxy.fetch.peers import after_sleep
 from simulations import upstream_faults as faults
@@ -36,7 +37,7 @@ async def sleep_during_download(client: Client, monkeypatch: pytest.MonkeyPatch)
     assert mesh is not None
     await wait_until(lambda: len(mesh.incoming_files))
     monkeypatch.setattr(after_sleep, "wall_clock", lambda: time.time() + 3600)
-    mesh._on_resume()
+    mesh.zip_claims.on_resume()
 
 
 async def test_woken_fetcher_switches_to_a_peer_that_has_the_zip(
@@ -65,3 +66,18 @@ async def test_woken_fetcher_keeps_a_download_that_no_peer_has(
     await wait_until(lambda: outcomes(ann))
     assert outcomes(ann) == {UPSTREAM_FOR_ALL}
     assert world.request_count("v1.0.0.zip") == 1
+
+
+async def test_node_that_woke_without_peers_claims_again_once_they_are_back(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ann, _ = await start_nodes(cluster, 2)
+    mesh = ann.node.mesh
+    assert mesh is not None
+    await wait_until(mesh.links.linked)
+    directories = iter([[], [mesh]])
+    watch = after_sleep.AfterSleep(FileKey(WIDGET, FileKind.ZIP), lambda: next(directories))
+    woken_at = time.time() + 3600
+    monkeypatch.setattr(after_sleep, "wall_clock", lambda: woken_at)
+    watch.on_upstream(has_lease=False)
+    assert await watch.wait_for_swarm() == [mesh]
