@@ -21,6 +21,7 @@ from simulations.lab.conference.attendee import (
     public_peers,
     publish_repository,
 )
+from simulations.lab.conference.program import LOOK_UP_ALL
 from simulations.lab.machines import wait_until
 from simulations.lab.netns import INTERNAL_UPSTREAM
 from simulations.lab.workshop.crowd import MAX_COPIES
@@ -48,7 +49,7 @@ def measure(hall: Hall, program: Program, *, is_isolated: bool, aims_lids: bool)
     """
     steps = program.hack_day()
     with open_terminal(publish_repository(hall, program.project)) as terminal:
-        terminal.complete(steps)  # The database now has every record, so both measurements start alike.
+        terminal.complete([*steps, LOOK_UP_ALL])  # The database now has every record, as the real one would.
     baseline = hall.laptop("baseline", hall.seats[0])
     _complete(baseline, [GIT_CLONE])
     before = hall.uplink_bytes()

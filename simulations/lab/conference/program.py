@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 CLONE: Final = "project"  # The directory of every attendee's clone.
 BUILD: Final = Step(CLONE, "go build -n ./...")  # With `-n`, `go` loads every package but compiles none.
 TIDY: Final = Step(CLONE, "go mod tidy")
+# Without go.sum, `go` also looks up the checksum records that nodes need.
+LOOK_UP_ALL: Final = Step(CLONE, "rm go.sum && go mod tidy && go list -m all")
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,10 +87,10 @@ def real_program(cache: Path, upstream: str | None) -> Program:
 
 
 def _download_steps(program: Program) -> Iterator[Step]:
-    """Yield everything that attendees type. Without go.sum, `go` also looks up the records that nodes need."""
+    """Yield everything that attendees type, and the steps that download what their nodes may request too."""
     for module, directory in ((program.project, CLONE), (program.large_project, "large")):
         yield copy_source(module, directory)
-        yield Step(directory, "rm go.sum && go mod tidy && go list -m all")
+        yield Step(directory, LOOK_UP_ALL.command)
     yield from program.hack_day()
     yield Step(CLONE, "go mod download all")
     yield program.earlier_work()
