@@ -6,7 +6,6 @@ import shutil
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from simulations.bench.graphs import KNOWN_GRAPHS
 from simulations.lab.workshop.course import Step, first_get, require
 from simulations.lab.workshop.mirror import write_metadata
 from simulations.lab.workshop.real_course import record_downloads
@@ -71,7 +70,7 @@ def real_program(cache: Path, upstream: str | None) -> Program:
     program = Program(
         cache / "conference",
         project="github.com/junegunn/fzf@v0.65.2",
-        large_project=KNOWN_GRAPHS["caddy"],
+        large_project="github.com/caddyserver/caddy/v2@v2.9.1",  # 377 versions have only a go.mod.
         library="github.com/spf13/cobra",
         tool="google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.6",
         unrelated="github.com/julienschmidt/httprouter",

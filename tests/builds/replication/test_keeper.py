@@ -267,9 +267,12 @@ async def test_required_files_never_wait_for_optional_ones(world, cluster):
     assert world.request_count("gadget/@v/v1.0.0.zip") == 1
 
 
-@pytest.mark.parametrize(("reader", "count", "lookups"), [("", 3, 0), ("", 2, 2), ("peer", 3, 3), ("bucket", 3, 3)])
+@pytest.mark.parametrize(
+    ("reader", "count", "lookups"), [("", 4, 0), ("", 3, 3), ("", 2, 2), ("peer", 4, 4), ("bucket", 4, 4)]
+)
 async def test_only_others_need_the_records_of_a_large_graph(world, cluster, monkeypatch, reader, count, lookups):
     monkeypatch.setattr(large_graphs, "MAX_SMALL_GRAPH", 2)
+    monkeypatch.setattr(large_graphs, "MAX_VERIFIED_GRAPH", 3)
     monkeypatch.setattr(Pacer, "has_room", False)  # as after the first hundred files
     graph = [world.publish(ModuleVersion(GADGET.path, f"v1.{number}.0")) for number in range(count)]
     lines = project_files(world, *graph)["go.sum"].splitlines(keepends=True)
