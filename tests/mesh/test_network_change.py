@@ -27,7 +27,7 @@ async def set_interfaces(pair: HostilePair, monkeypatch: pytest.MonkeyPatch, *in
     """Give Ann's machine these interfaces, and report the change to her."""
     port = pair.mesh.links.port
     monkeypatch.setattr(
-        "p2pmods.mesh.mesh.read_local_addresses", lambda _listen, _port: (select_addresses(interfaces, "", port), 0)
+        "p2pmods.mesh.mesh.read_local_addresses", lambda *_: (select_addresses(interfaces, "", port), 0)
     )
     pair.mesh._on_interfaces_changed()
     await trio.testing.wait_all_tasks_blocked(0.01)

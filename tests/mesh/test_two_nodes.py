@@ -35,7 +35,6 @@ from tests.polling import wait_until
 from tests.world import SWARM, WIDGET, Client, Cluster, World, noise, open_cluster, wait_offered, wait_until_connected
 
 if TYPE_CHECKING:
-    from p2pmods.config.values.values import Address
     from p2pmods.mesh.discovery.interfaces import LocalAddresses
     from p2pmods.store.trust.file_verification import ExpectedHash
     from simulations.upstream_exchange import UpstreamExchange
@@ -238,9 +237,9 @@ async def test_starting_nodes_connect_before_going_upstream(
     assert sorted(await fetch_all([ann, bob])) == ["peer", "upstream"]
 
 
-def addresses_on_wifi(listen: Address | None, port: int) -> tuple[LocalAddresses, int]:
+def addresses_on_wifi(*arguments: Any) -> tuple[LocalAddresses, int]:
     """Return the same addresses on different interfaces."""
-    addresses, flags = read_local_addresses(listen, port)
+    addresses, flags = read_local_addresses(*arguments)
     return replace(addresses, kinds=frozenset({InterfaceKind.WIFI}), interfaces=()), flags
 
 
