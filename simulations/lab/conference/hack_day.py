@@ -61,7 +61,9 @@ def measure(hall: Hall, program: Program, *, is_isolated: bool, aims_lids: bool)
     with ThreadPoolExecutor(len(laptops)) as pool:
         list(pool.map(lambda laptop: _complete(laptop, [GIT_CLONE]), laptops))
     before = hall.uplink_bytes()
-    lids = _Lids(hall, program.lid_seconds, is_aimed=aims_lids)
+    # The first laptop has no upstream, so its commands depend on how soon it rejoins. A small run judges no time.
+    sleepers = hall.seats if program.is_real else hall.seats[1:]
+    lids = _Lids(hall, sleepers, program.lid_seconds, is_aimed=aims_lids)
     start = time.monotonic()
     with ThreadPoolExecutor(len(laptops) + len(_LID_MOMENTS)) as pool:
         try:
@@ -95,7 +97,7 @@ def measure(hall: Hall, program: Program, *, is_isolated: bool, aims_lids: bool)
 
 
 def _arrive(hall: Hall, program: Program, *, is_isolated: bool) -> list[Workstation]:
-    """Bring a laptop to each seat, and wait until each has joined and has a peer. Only one is corporate."""
+    """Bring a laptop to each seat, and wait until each has joined and has a peer. The first is corporate."""
     others = itertools.cycle(history for history in History if history is not History.CORPORATE)
     histories = itertools.chain([History.CORPORATE], others)
     address = []
@@ -129,11 +131,11 @@ def _attend(laptop: Workstation, steps: Sequence[Step]) -> list[Outcome]:
 class _Lids:
     """Closes lids, each at most once. If `is_aimed`, it picks the laptop whose downloads have come the furthest."""
 
-    def __init__(self, hall: Hall, seconds: float, *, is_aimed: bool) -> None:
+    def __init__(self, hall: Hall, hosts: Sequence[Host], seconds: float, *, is_aimed: bool) -> None:
         self._is_aimed = is_aimed
         self._hall = hall
         self._seconds = seconds
-        self._untouched = random.sample(hall.seats, len(hall.seats))
+        self._untouched = random.sample(hosts, len(hosts))
         self._lock = threading.Lock()
         self.interruptions = 0
         self.is_over = threading.Event()

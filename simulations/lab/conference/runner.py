@@ -6,8 +6,9 @@ import math
 import sys
 from dataclasses import replace
 from enum import StrEnum
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
+from simulations.bench.children import BenchFailed
 from simulations.lab.conference import afterward, dead_uplink, hack_day
 from simulations.lab.workshop.crowd import UPLINK_MBIT
 from simulations.lab.workshop.venue import open_hall
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
 
     from simulations.lab.checks import Check
     from simulations.lab.conference.program import Program
+
+MIN_ATTENDEES: Final = 4  # Three close their lids.
 
 
 class Case(StrEnum):
@@ -32,6 +35,8 @@ def run_cases(
     cases: Iterable[Case], program: Program, base: Path, go: Path, attendees: int, checkout: Path
 ) -> list[Check]:
     """Return the checks of all cases, each with its case in its name."""
+    if attendees < MIN_ATTENDEES:
+        raise BenchFailed(f"a conference needs at least {MIN_ATTENDEES} attendees")
     checks = []
     for case in cases:
         print(f"lab: {case} …", file=sys.stderr, flush=True)
