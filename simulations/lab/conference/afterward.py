@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import socket
+import struct
 import time
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Final
@@ -28,6 +29,7 @@ _OTHER_GATEWAY_MAC: Final = "02:00:00:00:00:02"
 _SHORT_STAY: Final = 10  # Seconds.
 _GRACE: Final = 2.0  # Seconds after the expiry in which the node may still close its connections.
 _RESET: Final = 0x04  # A TCP flag.
+_EMPTY_TO_DISCARD: Final = struct.pack(">HH", 9, 8)  # The destination port and the length in a UDP header.
 _IPV4: Final = b"\x08\x00"
 _IPV6: Final = b"\x86\xdd"
 
@@ -100,7 +102,8 @@ class _Observer:
     def _is_sent_to_lan(self, frame: bytes) -> bool:
         """Return whether the laptop sent this frame over TCP or UDP, to anyone but the upstream.
 
-        A reset does not count. It is the kernel's answer to a peer that dials a closed port.
+        A reset does not count. It is the kernel's answer to a peer that dials a closed port. Nor does an empty
+        datagram to the discard port, by which the node learns the gateway's hardware address.
         """
         source, kind, packet = frame[6:12], frame[12:14], frame[14:]
         if source != self._mac:
@@ -112,7 +115,8 @@ class _Observer:
         else:
             return False
         is_tcp = protocol == socket.IPPROTO_TCP and not segment[13] & _RESET
-        return (is_tcp or protocol == socket.IPPROTO_UDP) and destination != socket.inet_aton(UPSTREAM)
+        is_udp = protocol == socket.IPPROTO_UDP and segment[2:6] != _EMPTY_TO_DISCARD
+        return (is_tcp or is_udp) and destination != socket.inet_aton(UPSTREAM)
 
     def _listeners(self) -> int:
         sockets = self._laptop.host.output("ss", "-Hlntu", "not src 127.0.0.0/8 and not src [::1]")
