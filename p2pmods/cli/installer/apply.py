@@ -12,17 +12,18 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import UserError
+from p2pmods.base.system import macos
 from p2pmods.cli.client.settings_and_store import load_service_settings
 from p2pmods.cli.installer.go import editor
 from p2pmods.cli.installer.hint_removal import remove_all_hints
 from p2pmods.cli.installer.plan import Difference, plan_go
-from p2pmods.cli.installer.reach import BACKGROUND_WARNING, Reach, compare_reach
+from p2pmods.cli.installer.reach import Reach, compare_reach, probe_service
 from p2pmods.cli.installer.rollback import Rollback
-from p2pmods.cli.installer.service import lifecycle, lingering
+from p2pmods.cli.installer.service import fallback, lifecycle, lingering
 from p2pmods.cli.installer.service.settings import settings_for
-from p2pmods.cli.installer.service_plan import start_service
+from p2pmods.cli.installer.service_plan import START_STEP, start_service
 from p2pmods.cli.installer.wanted import Goal
-from p2pmods.config.state import off_record
+from p2pmods.config.state import off_record, setup_record
 from p2pmods.config.state.data_directory import make_data_directory
 
 if TYPE_CHECKING:
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.cli.client.control_api import RunningNode
+    from p2pmods.cli.installer.service.settings import ServiceSettings
 
 
 @dataclass(slots=True)
@@ -66,6 +68,7 @@ def apply(
         if goal.adds_node or goal is Goal.RUNNING:
             rollback.keep_file(data / off_record.FILE_NAME)
             off_record.delete_off_record(data)
+            outcome.messages += _login_warnings(data) if outcome.node else []
     if goal is Goal.OFF:  # Even if this fails, `go` no longer depends on the node.
         if settings_for(data) is not None:
             lifecycle.remove_service(keeps_settings=True)  # They still apply to commands and to `on`.
@@ -93,20 +96,45 @@ def _prepare_removal(difference: Difference) -> Path | None:
 
 
 def _start(outcome: Outcome, rollback: Rollback) -> None:
-    """Start the service and test it. If macOS denies it the LAN, start the node from this terminal instead."""
+    """Start the service and test it. If it is refused, or denied the LAN, start the node from this terminal."""
     service = outcome.done.service
     if service is not None:
-        outcome.node = start_service(service, rollback)
+        outcome.node = start_service(service, rollback, may_fall_back=outcome.done.goal.adds_node)
+        service = service.as_started()
+        outcome.done = replace(outcome.done, service=service)
     outcome.reach = compare_reach(outcome.done)
     if service is None or not outcome.reach.is_denied:
         return
     if not service.settings.is_background:
-        outcome.done = replace(outcome.done, service=service.in_background())
-        outcome.messages.append(BACKGROUND_WARNING)
-        _start(outcome, rollback)
+        outcome.node = fallback.start_stand_in(service.settings)
+        outcome.done = replace(outcome.done, service=replace(service, lines=service.lines or [START_STEP]))
+        outcome.reach = compare_reach(outcome.done)
     elif not service.lines:  # A program that macOS blocks, such as an editor, started the node earlier.
         outcome.done = replace(outcome.done, service=service.restarted())
         _start(outcome, rollback)
+
+
+def restart_node(settings: ServiceSettings) -> tuple[RunningNode, list[str]]:
+    """Restart the service, with the fallbacks of a setup. Return its node and warnings. Raises UserError."""
+    try:
+        node = lifecycle.restart_service(settings)
+    except lifecycle.ManagerRefused as refusal:
+        return fallback.start_without_manager(settings, refusal), _login_warnings(settings.data)
+    may_be_denied = macos.restricts_local_network() and not settings.is_background
+    if may_be_denied and probe_service(load_service_settings(settings)).is_denied:
+        return fallback.start_stand_in(settings), _login_warnings(settings.data)
+    return node, []
+
+
+def _login_warnings(data: Path) -> list[str]:
+    """Say what a fallback means for the next login."""
+    settings = settings_for(data)
+    if settings is not None and settings.refusal is not None:
+        record = None
+        with suppress(UserError):  # A damaged record must not keep the node from starting.
+            record = setup_record.read_setup_record(data)
+        return [f"warning: {fallback.login_problem(settings, is_strict=record is not None and record.strict)}"]
+    return [f"warning: {fallback.stand_in_problem()}"] if settings and fallback.has_stand_in(settings) else []
 
 
 def _plan_again(outcome: Outcome) -> None:
@@ -114,10 +142,14 @@ def _plan_again(outcome: Outcome) -> None:
     done = outcome.done
     problem = outcome.reach.problem
     if done.service is not None and done.go is not None:
-        config = load_service_settings(done.service.settings)
-        machine = replace(done.machine, config=config, is_cut_off=problem is not None)
+        settings = done.service.settings
+        is_fallback = settings.refusal is not None or fallback.has_stand_in(settings)
+        config = load_service_settings(settings)
+        machine = replace(done.machine, config=config, is_cut_off=problem is not None, is_fallback=is_fallback)
         outcome.done = replace(done, machine=machine, go=plan_go(machine, done.goal))
     if problem is None:
+        if outcome.done.machine.is_fallback and done.is_strict and not outcome.done.is_strict:
+            outcome.messages.append("`go` keeps your previous proxy, because the node runs without the service.")
         return
     if outcome.done.is_strict and not done.machine.go.is_strict:  # The user has ruled out a fallback.
         raise UserError(f"cannot make the node the only proxy: {problem}")

@@ -28,6 +28,7 @@ class Machine:
     planned_teams: SharedPaths | None = None  # These replace the saved teams, which the command is about to change.
     is_cut_off: bool = False  # whether the service has failed to reach something that this terminal reaches
     planned_route: PrivateVia | None = None  # This replaces the saved choice.
+    is_fallback: bool = False  # whether the node runs in the background because the service cannot do the job
 
     @cached_property
     def go(self) -> GoState:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import printable
 from p2pmods.base.problems import Problem
@@ -15,12 +15,7 @@ from p2pmods.cli.installer.service.settings import settings_for
 
 if TYPE_CHECKING:
     from p2pmods.cli.installer.plan import Difference
-
-BACKGROUND_WARNING: Final = (
-    "warning: macOS denies the service the local network, so the node runs in the background instead, until you log "
-    "out or restart\nhint: after each login, run `p2pmods on` in Terminal\n"
-    f"hint: to start it at login, {macos.ALLOW_HINT}, then run `p2pmods team setup`"
-)
+    from p2pmods.config import Config
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,9 +38,13 @@ class Reach:
 
 def compare_reach(difference: Difference) -> Reach:
     """Test the running service, if `go` is going to depend on it or macOS may block it. Raises UserError."""
-    config = difference.machine.config
     is_due = difference.is_strict or (difference.goal.adds_node and macos.restricts_local_network())
-    if not is_due or settings_for(config.data) is None or (node := find_node(config.data)) is None:
+    return probe_service(difference.machine.config) if is_due else Reach()
+
+
+def probe_service(config: Config) -> Reach:
+    """Test the running service. Raises UserError."""
+    if settings_for(config.data) is None or (node := find_node(config.data)) is None:
         return Reach()
     try:
         failed = node.post("reach", {})["unreachable"]

@@ -17,7 +17,7 @@ from p2pmods.base.system.onefile import install_directory
 from p2pmods.cli.client.control_api import RunningNode, find_node
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_service_settings
 from p2pmods.cli.client.version_check import other_running_version
-from p2pmods.cli.installer.service import lifecycle
+from p2pmods.cli.installer.service import fallback, lifecycle
 from p2pmods.cli.installer.service.activation import held_address
 from p2pmods.cli.installer.service.environment import extra_variables
 from p2pmods.cli.installer.service.managers import Systemd, background_advice, manager_of, service_manager
@@ -52,6 +52,18 @@ class ServicePlan:
     config: Config
     lines: list[str]
 
+    @property
+    def keeps_fallback(self) -> bool:
+        """Whether the plan leaves the node in the background although the system has a service manager."""
+        return self.settings.refusal is not None or (not self.lines and fallback.has_stand_in(self.settings))
+
+    def as_started(self) -> ServicePlan:
+        """Return the plan that `start_service` has followed, which differs if the manager has refused the service."""
+        saved = settings_for(self.settings.data)
+        if saved is None or saved.refusal is None or self.settings.is_background:
+            return self
+        return ServicePlan(saved, self.config, [START_STEP, *self.lines[1:]])
+
     def in_background(self) -> ServicePlan:
         """Return the plan that runs the same node as a detached process."""
         return _compare(replace(self.settings, is_background=True), self.config)
@@ -80,7 +92,20 @@ def plan_service(flags: Mapping[str, object], *, may_be_job: bool = True) -> Ser
     """
     data = data_directory_from_flags(flags)
     settings, config = _shell_settings(flags, data, settings_for(data), may_be_job=may_be_job)
-    return _compare(replace(settings, is_background=not service_manager().is_available()), config)
+    return _compare(_with_manager(settings), config)
+
+
+def _with_manager(settings: ServiceSettings) -> ServiceSettings:
+    """Return `settings` for the service manager if it is worth trying, and otherwise for a background node."""
+    saved = settings_for(settings.data)
+    earlier_refusal = saved.refusal if saved else None
+    manager = service_manager()
+    try:
+        still_refuses = bool(earlier_refusal and manager.refusal() and manager.installed())
+        is_usable = manager.is_available() and not still_refuses
+    except UserError as error:
+        return settings.refused(error)
+    return replace(settings, is_background=not is_usable, refusal=None if is_usable else earlier_refusal)
 
 
 def changed_variables(data: Path) -> list[str]:
@@ -128,6 +153,8 @@ def plan_saved_service(data: Path) -> ServicePlan:
             f"cannot start a second node in the background: the service uses {other.data}",
             hint=f"run this node in the foreground with `{suggest('up')}`",
         )
+    if settings.refusal is not None:
+        return _compare(_with_manager(settings), config)
     if saved is None or not (manager.installed() or manager.is_available()):
         settings = replace(settings, is_background=True)
     return _compare(settings, config, adds_socket=False)
@@ -180,11 +207,15 @@ def _is_current(node: RunningNode, settings: ServiceSettings, config: Config) ->
         and other_running_version(settings.data) is None
         and held_address(settings.data) == settings.socket
         and not manager_of(settings).is_outdated()
+        and manager_of(settings).refusal() is None
     )
 
 
-def start_service(plan: ServicePlan, rollback: Rollback) -> RunningNode:
-    """Carry out `plan` and wait until the node responds. Raises UserError."""
+def start_service(plan: ServicePlan, rollback: Rollback, *, may_fall_back: bool = False) -> RunningNode:
+    """Carry out `plan` and wait until the node responds. Raises UserError.
+
+    If the manager refuses the service and `may_fall_back` is set, the node runs in the background instead.
+    """
     settings = plan.settings
     if not plan.lines and (node := find_node(settings.data)) is not None:
         return node
@@ -194,5 +225,10 @@ def start_service(plan: ServicePlan, rollback: Rollback) -> RunningNode:
     before = lifecycle.installed_settings()
     was_running = before is not None and find_node(before.data) is not None
     rollback.add("restore the service", partial(lifecycle.restore_service, before, was_running=was_running))
-    lifecycle.install_service(settings)
-    return lifecycle.wait_for_node(settings.data)
+    try:
+        lifecycle.install_service(settings)
+        return lifecycle.wait_for_node(settings.data)
+    except lifecycle.ManagerRefused as refusal:
+        if not may_fall_back:
+            raise
+        return fallback.start_without_manager(settings, refusal)

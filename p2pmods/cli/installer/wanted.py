@@ -153,6 +153,8 @@ def _wants_strict(machine: Machine, state: GoState, goal: Goal) -> bool:
         return True  # The user has routed private paths to the node by hand, so a fallback proxy would receive them.
     if is_via_git or machine.is_cut_off or not machine.teams.patterns():
         return False
+    if machine.is_fallback and not was_strict and machine.private_via is not PrivateVia.NODE:
+        return False  # `go` could fail after the next login, and the user has not asked for that risk.
     return node_route_obstacle(os.environ) is None if goal is Goal.SET_UP else was_strict
 
 

@@ -11,11 +11,13 @@ import platform
 import socket
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 from runpy import run_path
 from types import ModuleType, SimpleNamespace
 
 PACKAGES_ON_MACOS = ("p2pmods", "platformdirs", "tests")
+DENIED_FILE = os.environ.get("MAC_DENIED_FILE")  # The stand-in for launchd sets this for its agent.
 LINUX_ONLY = {
     socket: ("MSG_MORE", "TCP_CORK", "TCP_CONGESTION", "TCP_KEEPIDLE", "TCP_USER_TIMEOUT"),
     time: ("CLOCK_BOOTTIME",),
@@ -56,6 +58,14 @@ def refuse_other_loopback_addresses(event, arguments):
         raise OSError(errno.EADDRNOTAVAIL, "Can't assign requested address")
 
 
+def deny_local_network(event, arguments):
+    """Keep an agent from sending to any port but those in DENIED_FILE, while that exists. Terminal is exempt."""
+    if event in ("socket.connect", "socket.sendto") and isinstance(arguments[1], tuple):
+        with suppress(FileNotFoundError):
+            if str(arguments[1][1]) not in Path(DENIED_FILE).read_text().split():
+                raise OSError(errno.EHOSTUNREACH, os.strerror(errno.EHOSTUNREACH))
+
+
 def install_developer_tools():
     """Without them, /usr/bin/git would count as Apple's stub."""
     real_access = os.access
@@ -80,5 +90,7 @@ ctypes.CDLL = MacLibrary
 platform.release = lambda: "24.0.0"
 run_path(str(Path(__file__).parents[1] / "kernel.py"))["Kernel"]().install(setattr)
 sys.addaudithook(refuse_other_loopback_addresses)
+if DENIED_FILE:
+    sys.addaudithook(deny_local_network)
 install_developer_tools()
 hide_linux_features()

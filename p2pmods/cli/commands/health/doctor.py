@@ -33,6 +33,7 @@ from p2pmods.cli.installer.go.goproxy import redacted_value
 from p2pmods.cli.installer.go.sumdb_fallback import fallback_problem
 from p2pmods.cli.installer.plan import plan_on
 from p2pmods.cli.installer.service.activation import start_hint
+from p2pmods.cli.installer.service.fallback import login_problem
 from p2pmods.cli.installer.service.settings import settings_for
 from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.report.mesh import teammates_text
@@ -264,11 +265,15 @@ def _check_setup(data: Path, go: GoReport) -> Iterator[Finding]:
     except UserError as error:
         yield skipped("setup", f"not checked ({printable(problem_of(error).text, 300)})")
         return
-    if settings_for(data) is None:  # `setup` alone installs no service, so none is missing.
+    settings = settings_for(data)
+    at_login = None if settings is None else login_problem(settings, is_strict=difference.is_strict)
+    if at_login is not None:
+        yield notice("setup", at_login)
+    if settings is None or at_login is not None:  # `setup` alone installs no service, so none is missing.
         difference = replace(difference, service=None)
     repairs = difference.repairs()
     yield from (notice("setup", f"needs a repair: {text}", f"run `{suggest('on')}`") for text in repairs)
-    if not repairs:
+    if not repairs and at_login is None:
         yield passed("setup", "nothing to repair")
 
 

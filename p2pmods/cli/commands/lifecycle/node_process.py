@@ -20,7 +20,7 @@ from p2pmods.cli.installer.service.activation import START_FAILED_MESSAGE, can_b
 from p2pmods.cli.installer.service.heartbeat import Heartbeat, has_supervisor, log_stacks_when_killed
 from p2pmods.cli.installer.service.log_file import ERROR_PREFIX
 from p2pmods.cli.installer.service.restarter import SOCKET_VARIABLE, log_delay, report_ready
-from p2pmods.cli.installer.service.settings import enter_service, start_record
+from p2pmods.cli.installer.service.settings import enter_service, find_restarter, start_record
 from p2pmods.cli.options import with_settings
 from p2pmods.cli.terminal.output import echo_err
 
@@ -58,6 +58,8 @@ def run_node_process(
     from_restarter = os.environ.pop(SOCKET_VARIABLE, None)
     inherited = _inherited_listeners(from_restarter, is_service=is_service)
     record = start_record(service_file) if service_file is not None and from_restarter is None else None
+    if record is not None and sys.platform == "darwin" and find_restarter() is not None:
+        return 0  # A background node has outlived a logout. After any other status, launchd would keep trying.
     heartbeat = Heartbeat()
     with ExitStack() as until_exit, ExitStack() as until_ready:
 

@@ -23,13 +23,14 @@ from p2pmods.cli.client.settings_and_store import (
 from p2pmods.cli.client.version_check import describe_mismatch, other_running_version, warn_if_node_differs
 from p2pmods.cli.commands.machine.setup import explain_stopped_node
 from p2pmods.cli.commands.teams.team_plan import setup_advice
-from p2pmods.cli.installer.apply import apply
+from p2pmods.cli.installer.apply import apply, restart_node
 from p2pmods.cli.installer.listen_port import goproxy_port, move_goproxy
 from p2pmods.cli.installer.machine import Machine
 from p2pmods.cli.installer.plan import Difference
 from p2pmods.cli.installer.service import lingering
 from p2pmods.cli.installer.service.activation import activate, held_address, start_hint
 from p2pmods.cli.installer.service.environment import extra_variables, variable_problems
+from p2pmods.cli.installer.service.fallback import login_problem
 from p2pmods.cli.installer.service.lifecycle import (
     cancel_restart,
     check_lasting,
@@ -38,7 +39,6 @@ from p2pmods.cli.installer.service.lifecycle import (
     is_installed,
     remove_service,
     replace_if_frozen,
-    restart_service,
     stop_or_kill,
     wait_and_find_node,
     wait_for_node,
@@ -136,6 +136,12 @@ def _apply(plan: ServicePlan) -> RunningNode:
     return outcome.node
 
 
+def _restart(settings: ServiceSettings) -> RunningNode:
+    node, warnings = restart_node(settings)
+    print_messages(warnings)
+    return node
+
+
 def remove() -> None:
     """The cache and your Go settings are kept. To remove those too, use `p2pmods uninstall`.
 
@@ -205,7 +211,7 @@ def _ensure_running(data: Path) -> tuple[RunningNode, bool]:
         check_lasting(node, data)
         return node, False
     settings = installed_settings_for(data)
-    node = restart_service(settings) if settings else _apply(plan_saved_service(data).in_background())
+    node = _restart(settings) if settings else _apply(plan_saved_service(data).in_background())
     _follow_with_goproxy(data, node)
     return node, True
 
@@ -251,6 +257,8 @@ def status(*, as_json: bool) -> int:
         if settings is not None:
             rows.append(("Variables", settings.variable_names))
         print_rows(rows)
+        if location and settings and not is_off(data) and (problem := login_problem(settings)) is not None:
+            print_messages([f"warning: {problem}"])
         if location is None:
             echo(f"hint: {start_hint(data) if is_off(data) else setup_advice(data, 'install the service')}")
         elif node is None:
@@ -328,7 +336,7 @@ def restart(data: Path | None) -> None:
     old = wait_and_find_node(directory)
     is_used = is_leased(directory)
     if (settings := installed_settings_for(directory)) is not None:
-        node = restart_service(settings)
+        node = _restart(settings)
         _warn_of_unsaved_variables(settings)
     elif old is None:
         raise UserError(

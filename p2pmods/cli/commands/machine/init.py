@@ -49,6 +49,7 @@ from p2pmods.cli.installer.rollback import Rollback
 from p2pmods.cli.installer.service import lifecycle
 from p2pmods.cli.installer.service.activation import start_hint
 from p2pmods.cli.installer.service.environment import variable_problems
+from p2pmods.cli.installer.service.fallback import has_stand_in
 from p2pmods.cli.installer.service.managers import background_advice
 from p2pmods.cli.installer.service.settings import saved_settings, settings_file, settings_for
 from p2pmods.cli.options import (
@@ -420,9 +421,10 @@ def _result_rows(
 ) -> Iterator[tuple[str, str]]:
     """Describe the state that was observed after the changes."""
     data = plan.service.config.data
-    place = "in the background" if plan.service.settings.is_background else "as a service"
+    settings = plan.service.settings
+    place = "in the background" if settings.is_background or has_stand_in(settings) else "as a service"
     yield "Node", f"running {place} at {node.api}"
-    if plan.service.settings.is_background:
+    if settings.is_background and settings.refusal is None:  # A refusal has its own warning.
         yield "Autostart", f"none; {background_advice()}"
     if plan.go.is_left_to_user:
         yield "Go", AWAITS_EDITS

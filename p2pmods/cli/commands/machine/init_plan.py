@@ -224,7 +224,8 @@ def _make_plan(request: Request, service: ServicePlan, team: TeamChange | None) 
         raise UsageError(
             f"--build-cache needs a team{HINT}run `{suggest('team create NAME --build-cache')}`, or join a team"
         )
-    machine = Machine(config, SharedPaths(swarms=tuple(teams.values())), planned_route=request.private_via)
+    paths = SharedPaths(swarms=tuple(teams.values()))
+    machine = Machine(config, paths, planned_route=request.private_via, is_fallback=service.keeps_fallback)
     go = plan_go(machine, Goal.SET_UP)
     require_effect(go, config)
     # On the data directory of a team whose setting is missing, this command decides about the public swarm.

@@ -6,5 +6,6 @@ that the service runs with, `environment.py` chooses those variables, and `log_f
 `restarter.py` restarts a crashed node. A frozen one is killed by `watchdog.py`, which listens to `heartbeat.py`, or
 by a command through `frozen_node.py`. `activation.py` tells commands about socket activation, and
 `systemd_unit_lookup.py` finds the systemd unit that runs a given process. `lingering.py` keeps systemd running after
-a logout. The commands themselves are in `cli/commands/lifecycle/`, where `node_process.py` applies the settings.
+a logout. `fallback.py` runs the node if the manager refuses it, or if macOS keeps it from the LAN. The commands
+themselves are in `cli/commands/lifecycle/`, where `node_process.py` applies the settings.
 """

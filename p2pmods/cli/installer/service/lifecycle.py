@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 import sys
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
-from p2pmods.base.errors import UserError
+from p2pmods.base.errors import UserError, describe_error, printable
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.onefile import install_directory
 from p2pmods.cli.client.control_api import find_node, read_node_file
@@ -56,6 +56,10 @@ POLL_INTERVAL: Final = 0.1  # Seconds between checks on the node.
 _CACHE_DIRECTORY_NAMES: Final = frozenset({".cache", "cache", "caches"})
 
 
+class ManagerRefused(UserError):
+    """The service manager has not run the node, which may still work without it."""
+
+
 def is_on_configured_port(node: RunningNode, config: Config) -> bool:
     return config.listen.port in (0, urlsplit(node.api).port)
 
@@ -97,14 +101,39 @@ def load_node_settings(data: Path, *, without: str = "") -> Config:
 def install_service(settings: ServiceSettings) -> None:
     """Replace the service and any running node. Raises UserError."""
     program, before = permanent_executable(sys.executable, install_directory()), installed_settings()
-    if before is not None and before.is_background != settings.is_background:
+    was_refused = before is not None and before.refusal is not None
+    is_fallback_involved = was_refused or settings.refusal is not None  # `withdraw` decides what stays then.
+    if before is not None and before.is_background != settings.is_background and not is_fallback_involved:
         remove_service()
     elif before is not None and before.data != settings.data:
         stop_running_node(before.data)
     write_settings(settings)
     stop_running_node(settings.data)
+    if was_refused:
+        manager_of(before).stop()
+    if settings.refusal is not None:
+        with suppress(UserError, OSError):  # The manager may refuse this too.
+            service_manager().withdraw()
     start_record().clear()
-    manager_of(settings).install(program, settings.socket)
+    with _asking_manager(settings):
+        manager_of(settings).install(program, settings.socket)
+
+
+@contextmanager
+def _asking_manager(settings: ServiceSettings) -> Iterator[None]:
+    """Raise ManagerRefused for any failure of the system's service manager."""
+    try:
+        yield
+    except (UserError, OSError) as error:
+        if settings.is_background:
+            raise
+        if isinstance(error, UserError):
+            raise ManagerRefused(str(error)) from error
+        place = printable(str(error.filename or "its file"), 500)
+        raise ManagerRefused(
+            f"cannot install the service: {place}: {describe_error(error)}",
+            hint="check the owner and the permissions of that directory",
+        ) from error
 
 
 def restore_service(before: ServiceSettings | None, *, was_running: bool) -> None:
@@ -133,7 +162,8 @@ def restart_service(settings: ServiceSettings) -> RunningNode:
     else:  # The manager keeps the port open meanwhile.
         stop_running_node(settings.data)
         start_record().clear()  # A start that the user asks for is not delayed.
-        manager.restart()
+        with _asking_manager(settings):
+            manager.restart()
     return wait_for_node(moved.data)
 
 
@@ -149,7 +179,9 @@ def wait_for_node(data: Path) -> RunningNode:
             seems_gone = waited > START_TIMEOUT and not _is_first_try_running()
         if (seems_gone and not is_locked(data)) or waited > LIMITS.start_timeout:
             if (node := wait_and_find_node(data)) is None:  # It may be migrating its data.
-                raise start_failure(data)
+                failure = start_failure(data)
+                has_never_run = settings is not None and not settings.is_background and not start_record().started
+                raise ManagerRefused(str(failure)) if has_never_run else failure
             break
         time.sleep(POLL_INTERVAL)
     return node

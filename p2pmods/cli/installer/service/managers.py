@@ -23,6 +23,7 @@ from xml.sax.saxutils import escape
 from p2pmods.base.errors import UserError, printable
 from p2pmods.base.httpd.inherited import LAUNCHD_SOCKET_NAME
 from p2pmods.base.suggested_commands import suggest
+from p2pmods.base.system.files import write_atomic
 from p2pmods.base.system.inspection import Inspection
 from p2pmods.base.system.onefile import p2pmods_arguments, standalone_binary
 from p2pmods.base.system.programs import invocation, look_path, windows_program
@@ -45,6 +46,9 @@ UNLOAD_TIMEOUT: Final = 20.0  # Seconds. `bootout` returns before launchd has re
 # Characters that systemd rejects in a program's path: string_is_safe in its config_parse_exec.
 _UNSAFE_IN_PROGRAM_PATH: Final = re.compile(r"""["'\\\x00-\x1f\x7f]""")
 _START_LIMIT: Final = "StartLimitIntervalSec=30\nStartLimitBurst=10\n"  # More than a node's own backoff allows.
+_WRITABLE_BY_OTHERS: Final = 0o022  # launchd refuses a file or a directory with these permissions.
+_LOGIN_ITEMS_HINT: Final = "allow Python or p2pmods in System Settings > General > Login Items"
+_LAUNCHCTL_ADVICE: Final = "Try re-running"  # It goes on to suggest root, which has no place in a user's setup.
 DESCRIPTION: Final = "p2pmods: peer-to-peer Go module proxy"
 
 
@@ -76,8 +80,16 @@ class ServiceManager(Protocol):
         """End any process that the service still has, so that a crashed node is not restarted. Raises UserError."""
 
     def is_outdated(self) -> bool:
-        """Return whether an earlier release defined the service for this program, with a slower restart."""
+        """Return whether the service must be defined again, as when an earlier release gave it a slower restart."""
         return False
+
+    def refusal(self) -> UserError | None:
+        """Return why the manager is not going to start the installed service, if it can tell without trying."""
+        return None
+
+    def withdraw(self) -> None:
+        """Make way for a background node, after the manager has refused the service. Raises UserError."""
+        self.remove()
 
     def remove(self) -> None:
         """Remove the service, or whatever a failed `install` left. The node must have stopped. Raises UserError."""
@@ -329,15 +341,52 @@ class Launchd(ServiceManager):
         return str(self._plist) if self._plist.exists() else None
 
     def install(self, program: Path, socket: Address | None = None) -> None:
-        retry_timeout = 0.0
-        if self._plist.exists():
-            self.stop()
-            retry_timeout = UNLOAD_TIMEOUT
-        self._plist.parent.mkdir(parents=True, exist_ok=True)
-        self._plist.write_bytes(launchd_agent([str(program), *node_arguments()], socket))
-        run_checked("launchctl", "bootstrap", self._domain, str(self._plist), retry_timeout=retry_timeout)
+        agent = launchd_agent([str(program), *node_arguments()], socket)
+        retry_timeout = UNLOAD_TIMEOUT if self._is_loaded() else 0.0
+        self.stop()
+        self._write(agent)
+        self._load("bootstrap", self._domain, str(self._plist), retry_timeout=retry_timeout)
+
+    def _write(self, agent: bytes) -> None:
+        """Replace the agent's file, with permissions that launchd accepts whatever the umask is. Raises OSError."""
+        directory = self._plist.parent
+        directory.mkdir(parents=True, exist_ok=True)
+        if (mode := directory.stat().st_mode) & _WRITABLE_BY_OTHERS:
+            with suppress(PermissionError):  # It belongs to another user, so launchd decides.
+                directory.chmod(mode & ~_WRITABLE_BY_OTHERS)
+        write_atomic(self._plist, agent, is_replaceable=True)
+        self._plist.chmod(0o644)
+
+    def _load(self, *arguments: str, retry_timeout: float = 0.0) -> None:
+        """Run a `launchctl` command that starts the agent. Its own error is the same for nearly every cause."""
+        if (refusal := self.refusal()) is not None:
+            raise refusal
+        try:
+            run_checked("launchctl", *arguments, retry_timeout=retry_timeout)
+        except UserError as error:
+            cause = str(error).partition(_LAUNCHCTL_ADVICE)[0].removesuffix("\\n").strip()
+            raise UserError(cause, hint=f"to start the node at login, {_LOGIN_ITEMS_HINT}") from error
+
+    def refusal(self) -> UserError | None:
+        """A job stays disabled until the user enables it, which p2pmods never does for them."""
+        try:
+            jobs = run_checked("launchctl", "print-disabled", self._domain)
+        except UserError:  # Only an attempt to load the agent can tell.
+            return None
+        if not re.search(rf'"{NAME}" => (disabled|true)\b', jobs):  # Older versions of macOS print `true`.
+            return None
+        enable = f"launchctl enable {self._domain}/{NAME}"
+        return UserError(
+            "the launch agent is disabled", hint=f"to start the node at login, {_LOGIN_ITEMS_HINT}, or run `{enable}`"
+        )
+
+    def withdraw(self) -> None:
+        self.stop()  # The file stays, because Login Items would otherwise have no switch for the agent.
 
     def holds_socket(self) -> bool:
+        return self._is_loaded()
+
+    def _is_loaded(self) -> bool:
         return _run("launchctl", "print", f"{self._domain}/{NAME}").returncode == 0
 
     def move_socket(self, socket: Address) -> None:
@@ -347,14 +396,18 @@ class Launchd(ServiceManager):
             self._plist.write_bytes(launchd_agent(command, socket))
 
     def restart(self) -> None:
+        end_restarter()
         _run("launchctl", "bootstrap", self._domain, str(self._plist))  # Fails if the agent is loaded.
-        run_checked("launchctl", "kickstart", "-k", f"{self._domain}/{NAME}")
+        self._load("kickstart", "-k", f"{self._domain}/{NAME}")
 
     def stop(self) -> None:
+        end_restarter()  # It may be standing in for the agent (see `fallback.py`).
         _run("launchctl", "bootout", f"{self._domain}/{NAME}")  # Fails if the agent is not loaded.
 
     def is_outdated(self) -> bool:
         with suppress(OSError, ValueError, ExpatError, LookupError, TypeError):
+            if self._plist.stat().st_mode & _WRITABLE_BY_OTHERS:
+                return True
             agent = plistlib.loads(self._plist.read_bytes())
             return agent["ProgramArguments"][0] == sys.executable and "ProcessType" not in agent
         return False
@@ -475,9 +528,15 @@ class Background(ServiceManager):
 
     def remove(self) -> None:
         self.stop()
+        if self._settings.refusal is not None:
+            with suppress(UserError, OSError):  # The manager may refuse this too.
+                service_manager().remove()
 
     def retire(self) -> None:
         """The restarter exits with its node."""
+        if self._settings.refusal is not None:
+            with suppress(UserError, OSError):
+                service_manager().retire()
 
     def stop(self) -> None:
         end_restarter()

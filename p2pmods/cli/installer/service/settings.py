@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -52,7 +52,8 @@ class ServiceSettings:
     `flags` are in the form that `load_config` takes and include `data`. `environ` has the variables from the user's
     shell. `socket` is the address that the service manager listens on for socket activation, and systemd
     opens the same port on `bridge_host` for Docker containers. `is_background` means that there is no service
-    manager, and the node is a detached process.
+    manager, and the node is a detached process. It is also set after a manager has refused the service, and `refusal`
+    is then the error.
     """
 
     flags: dict[str, Any]
@@ -60,6 +61,11 @@ class ServiceSettings:
     socket: Address | None = None
     is_background: bool = False
     bridge_host: str | None = None
+    refusal: str | None = None
+
+    def refused(self, error: UserError) -> ServiceSettings:
+        """Return the settings for running the same node in the background, because the manager has raised `error`."""
+        return replace(self, socket=None, bridge_host=None, is_background=True, refusal=str(error))
 
     @property
     def data(self) -> Path:
@@ -140,6 +146,8 @@ def write_settings(settings: ServiceSettings) -> None:
         fields["background"] = True
     if settings.bridge_host is not None:
         fields["bridge_host"] = settings.bridge_host
+    if settings.refusal is not None:
+        fields["refusal"] = settings.refusal
     write_private_json(path, fields)
 
 
@@ -165,6 +173,7 @@ def _from_json(fields: Any) -> ServiceSettings:
         None if socket is None else Address(str(socket["host"]), int(socket["port"])),
         fields.get("background") is True,
         str(IPv4Address(fields["bridge_host"])) if "bridge_host" in fields else None,
+        str(fields["refusal"]) if fields.get("refusal") and fields.get("background") is True else None,
     )
     settings.data  # noqa: B018 - raises KeyError if `data` is missing
     return settings

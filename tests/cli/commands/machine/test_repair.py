@@ -10,7 +10,6 @@ import pytest
 import trio
 
 from p2pmods.base.errors import Unavailable
-from p2pmods.base.system import macos
 from p2pmods.cli.installer.go.editor import read_env_file
 from p2pmods.cli.installer.service.managers import Background, Launchd, Systemd
 from p2pmods.cli.installer.service.settings import saved_settings
@@ -182,24 +181,6 @@ async def test_a_service_that_is_cut_off_does_not_become_the_only_proxy(ann: Mac
 async def test_an_outage_does_not_prevent_strict_mode(ann: Machine) -> None:
     assert "is ready" in await ann.set_up(*TEAM, P2PMODS_UPSTREAM="http://127.0.0.1:9")
     assert await ann.go_env("GONOPROXY") == "p2pmods"
-
-
-@pytest.mark.parametrize("is_denied_later", [False, True])
-async def test_a_service_that_macos_denies_gives_way_to_a_background_node(
-    ann: Machine, service_manager: None, is_denied_later: bool
-) -> None:
-    if is_denied_later:
-        await ann.set_up(*TEAM)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(macos, "restricts_local_network", lambda: True)
-        cut_off(patch, macos.NO_ROUTE, is_service)
-        out = (await ann.run("on")).out if is_denied_later else await ann.set_up(*TEAM)
-    assert "until you log out" in out
-    assert (
-        list(ann.home.rglob("p2pmods.plist" if sys.platform == "darwin" else "p2pmods.service")),
-        await ann.go_env("GONOPROXY"),
-    ) == ([], "p2pmods")
-    assert "running as a service" in await ann.set_up("init")
 
 
 @pytest.mark.usefixtures("impatient")
