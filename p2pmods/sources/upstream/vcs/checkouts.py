@@ -221,7 +221,8 @@ class Checkouts:
 
 def make_directory(parent: Path) -> Path:
     """Create a directory under `parent` with the subdirectories that `go_environment` needs. Raises OSError."""
-    parent.mkdir(parents=True, exist_ok=True)
+    for level in (parent.parent, parent):  # The level above them is the data directory, which must stay deleted.
+        level.mkdir(exist_ok=True)
     directory = Path(tempfile.mkdtemp(prefix=_PREFIX, dir=parent))
     for name in ("empty", "tmp", "mod", "gp", "c"):
         (directory / name).mkdir()

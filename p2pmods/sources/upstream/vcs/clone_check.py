@@ -34,6 +34,9 @@ _CLONE_FAILURE: Final = re.compile(
 # The failure of a Git command. The group is the name of its clone.
 _GIT_FAILURE: Final = re.compile(rb"[/\\]([0-9a-f]{64}): exit status ")
 _DAMAGED_OBJECT: Final = re.compile(rb"is corrupt|(bad|invalid) object|not a tree object|inflate: |unresolved delta")
+_WRONG_HASH: Final = (
+    b"mismatched algorithms"  # One of the clone and the repository uses SHA-1, and the other SHA-256.
+)
 # The usual results of a prefix probe. A damaged clone fails earlier, with Git's own message.
 _NO_SUCH_MODULE: Final = re.compile(rb' import path "|no matching versions|unknown revision')
 GIT_TIMEOUT: Final = 60.0  # seconds, while no client is waiting
@@ -87,7 +90,7 @@ def inspect_clones(clones: Path, checkout: Checkout, result: Completed | None, e
     damaged = take_event(checkout.directory, Event.DAMAGED)
     if failure := _GIT_FAILURE.search(errors):
         name = failure[1].decode()
-        if _DAMAGED_OBJECT.search(errors) or _is_unreadable(clones / name, environ):
+        if _DAMAGED_OBJECT.search(errors) or _WRONG_HASH in errors or _is_unreadable(clones / name, environ):
             damaged = name
     if damaged:
         with suppress(OSError):

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 _MARKER_PREFIX: Final = "p2pmods-run-"
 _MAX_READ: Final = 64 << 10  # bytes of a clone's configuration
 _repair_lock: Final = threading.Lock()  # A run must not skip a clone because another run is repairing it.
+_begin_lock: Final = threading.Lock()  # Discarding a clone would remove the marker of a run that has just begun.
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,19 +61,41 @@ def name_for_commands(module_cache: str) -> str:
 def attach(link: Path, clones: Path) -> Marker | None:
     """Make `link` lead to `clones` for one run. If that is impossible, `go` clones into `link` itself."""
     try:
-        clones.mkdir(parents=True, exist_ok=True)
-        link.parent.mkdir(parents=True, exist_ok=True)
+        for directory in (clones, link.parent.parent, link.parent):  # A deleted data directory must stay deleted.
+            directory.mkdir(exist_ok=True)
         if not os.path.lexists(link):
             _link_directory(link, clones)
         if link.samefile(clones):
             if _list(clones, "*/shallow.lock"):  # `go` would fetch the whole history before it fails.
                 repair(clones)
-            return Marker(Path(tempfile.mkdtemp(prefix=_MARKER_PREFIX, dir=clones)))
+            return _begin_run(clones)
     except OSError:
         pass
     with suppress(OSError):
         link.unlink()
     return None
+
+
+def _begin_run(clones: Path) -> Marker:
+    """Return the marker of a new run. If no other run uses the clones, first discard those without objects.
+
+    `go` creates a SHA-1 clone if it cannot list the remote, and that can never fetch from a SHA-256 repository.
+    """
+    with _begin_lock:
+        is_idle = not _list(clones, f"{_MARKER_PREFIX}*")
+        for info in _list(clones, "*.info") if is_idle else []:
+            clone = info.with_suffix("")
+            with suppress(OSError):
+                if _has_no_objects(clone):
+                    remove(clone)
+        return Marker(Path(tempfile.mkdtemp(prefix=_MARKER_PREFIX, dir=clones)))
+
+
+def _has_no_objects(clone: Path) -> bool:
+    """Return whether a Git clone has neither loose objects nor packs. Raises OSError for any other directory."""
+    objects = clone / "objects"
+    has_loose_objects = any(entry.name not in ("info", "pack") for entry in objects.iterdir())
+    return not has_loose_objects and not any((objects / "pack").iterdir())
 
 
 def _link_directory(link: Path, target: Path) -> None:

@@ -83,6 +83,6 @@ async def download_toolchain(
 
 def _write_project(directory: Path, needed: str) -> None:
     """Write a module whose only dependency is local, and requires version `needed`. Raises OSError."""
-    (directory / "newer").mkdir(parents=True, exist_ok=True)
+    (directory / "newer").mkdir(exist_ok=True)
     (directory / "newer" / "go.mod").write_text(f"module newer\ngo {needed}\n")
     (directory / "go.mod").write_text("module main\ngo 1.21\nrequire newer v0.0.0\nreplace newer => ./newer\n")

@@ -18,6 +18,7 @@ import trio
 from p2pmods.base.concurrency.subprocesses import run_bounded
 from p2pmods.base.errors import NotFound, Refused, SourceError
 from p2pmods.go.gomod.module import FileKind, ModuleVersion
+from p2pmods.sources.upstream.errors import UpstreamUnavailable
 from p2pmods.sources.upstream.vcs import clones
 from p2pmods.sources.upstream.vcs.checkouts import EXCESS_IDLE_TIMEOUT, Checkouts
 from p2pmods.sources.upstream.vcs.env import read_go_settings
@@ -27,6 +28,7 @@ from simulations.virtual.git_repos import git
 from tests.polling import wait_until
 from tests.seeds import seeds
 from tests.sources.upstream.vcs.clients import command, fetch, make_vcs, posix, with_git
+from tests.sources.upstream.vcs.failing_hosts import ssh_that_says
 from tests.sources.upstream.vcs.metered_host import LIB, MODULES, MeteredHost, go
 
 if TYPE_CHECKING:
@@ -260,6 +262,24 @@ async def test_the_work_of_a_killed_git_is_undone(host: MeteredHost, damage: str
 
 
 @with_git
+@pytest.mark.usefixtures("_either_guard")
+@pytest.mark.parametrize("has_other_run", [False, True])
+async def test_an_outage_does_not_leave_a_clone_with_the_wrong_hash(host: MeteredHost, has_other_run: bool) -> None:
+    remove_tree(host.repository / ".git")
+    git(host.repository, "init", "--object-format=sha256")
+    host.commit(LIB, {}, "v1.0.0")
+    ada = host.machine("ada")
+    with command({**ada, **ssh_that_says(host.root, "ssh: Connection refused")}), pytest.raises(SourceError):
+        await resolve(make_vcs(host), "latest")
+    query = (host.repository / ".git/refs/tags/v1.0.0").read_text().strip()  # too long for a SHA-1 clone
+    if has_other_run:
+        assert clones.attach(host.root / "link", nodes_clone(host).parent)
+        query = "v1.0.0"
+    with command(ada):
+        assert await resolve(make_vcs(host), query) == "v1.0.0"
+
+
+@with_git
 async def test_removing_the_clones_during_a_run_does_not_change_a_file(host: MeteredHost) -> None:
     """`go` succeeds with an invented go.mod if the clone disappears just before it reads the real one."""
     ada = host.machine("ada", PATH=f"{host.root}:{os.environ['PATH']}")
@@ -424,6 +444,37 @@ def test_a_clone_that_is_being_updated_is_left_alone(tmp_path: Path) -> None:
         assert not clones.repair(clone.parent)
         assert not clones.evict(tmp_path, 0)
     assert clones.repair(clone.parent)
+
+
+def test_only_a_clone_without_objects_is_discarded_and_only_between_runs(tmp_path: Path) -> None:
+    root, link = tmp_path / "vcs", tmp_path / "link"
+    if (other_run := clones.attach(link, root)) is None:
+        pytest.skip("the file system has no links")
+    for name in ("empty", "loose", "packed"):
+        (fake_clone(root / name) / "objects" / "pack").mkdir(parents=True)
+    (root / "loose" / "objects" / "ab").mkdir()
+    (root / "packed" / "objects" / "pack" / "a.pack").touch()
+    fake_clone(root / "mercurial")
+
+    assert clones.attach(link, root).remove()
+    assert (root / "empty").exists()
+    assert other_run.remove()
+    assert clones.attach(link, root).remove()
+    assert {clone.name for clone in root.iterdir() if clone.is_dir()} == {"loose", "packed", "mercurial"}
+
+
+async def test_a_deleted_data_directory_stays_deleted(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    data.mkdir()
+    checkouts = Checkouts(data / "tmp" / "vcs", idle_timeout=60, max_idle=1)
+    async with checkouts.use(LIB) as checkout:
+        remove_tree(data)
+        for lasting in (data / "clones" / "anonymous", tmp_path / "elsewhere"):
+            assert clones.attach(checkout.clones, lasting) is None
+    with pytest.raises(UpstreamUnavailable, match="cannot create a checkout directory"):
+        async with checkouts.use_once(LIB):
+            pass
+    assert not data.exists()
 
 
 def test_removing_a_checkout_does_not_follow_its_link(tmp_path: Path) -> None:
