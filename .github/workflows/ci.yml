@@ -14,7 +14,7 @@ concurrency:
 
 jobs:
   gate:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04 # This image has conda, which the s3 stage needs.
     timeout-minutes: 45
     strategy:
       fail-fast: false
@@ -85,7 +85,7 @@ jobs:
           cache: false # This project has no go.sum.
       - run: pip install --require-hashes -r requirements.lock && pip install --no-deps --no-build-isolation -e .
       - run: .ci/coverage
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         if: ${{ !cancelled() }}
         with:
           name: coverage
