@@ -26,6 +26,7 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.smoke", description=__doc__)
     parser.add_argument("--require-service", action="store_true", help="fail if no service manager runs the node")
     parser.add_argument("--loopback", action="store_true", help="try mDNS on loopback instead of the LAN")
+    parser.add_argument("--binary", type=Path, metavar="FILE", help="test this standalone binary")
     options = parser.parse_args(arguments)
     if signs := signs_of_installation():
         print("cannot run the smoke test: p2pmods may already be installed", *signs, sep="\n  ", file=sys.stderr)
@@ -40,7 +41,13 @@ def main(arguments: list[str]) -> int:
     }
     report = Report()
     with tempfile.TemporaryDirectory(prefix="smoke-", ignore_cleanup_errors=True) as work:
-        run_scenario(Path(work).resolve(), report, require_service=options.require_service, loopback=options.loopback)
+        run_scenario(
+            Path(work).resolve(),
+            report,
+            require_service=options.require_service,
+            loopback=options.loopback,
+            binary=options.binary,
+        )
     print("You can paste this report into an issue. The output above has your paths and addresses.\n")
     print(report.format(versions))
     return FAILED if report.has_failure else 0

@@ -51,12 +51,14 @@ JOIN: Final = "join a team"
 UNINSTALL: Final = "uninstall"
 
 
-def run_scenario(work: Path, report: Report, *, require_service: bool, loopback: bool) -> None:
+def run_scenario(
+    work: Path, report: Report, *, require_service: bool, loopback: bool, binary: Path | None = None
+) -> None:
     """Run the test for a user without an installation, and leave none behind."""
     sandbox = Sandbox(work)
     with ExitStack() as upstream:
         upstream.enter_context(serving(sandbox.upstream))
-        office = Office(sandbox, upstream)
+        office = Office(sandbox, upstream, binary)
         mdns = "mDNS on loopback" if loopback else "mDNS on the LAN"
         steps = [
             Step("download over HTTPS", partial(download_over_https, sandbox)),
@@ -81,12 +83,16 @@ def run_scenario(work: Path, report: Report, *, require_service: bool, loopback:
 
 
 class Office:
-    """The current user, who founds a team, and a teammate. Closing `upstream` starts the outage."""
+    """The current user, who founds a team, and a teammate. Closing `upstream` starts the outage.
 
-    def __init__(self, sandbox: Sandbox, upstream: ExitStack) -> None:
+    The founder uses the standalone `binary` if there is one, and otherwise a copy of the checkout.
+    """
+
+    def __init__(self, sandbox: Sandbox, upstream: ExitStack, binary: Path | None = None) -> None:
         self.go_settings = read_go_settings()
         self._sandbox = sandbox
         self._upstream = upstream
+        self._binary = binary
         self._environment = sandbox.home / "venv"
         project = self._project("app", GREET)
         self._git_host = sandbox.home / "host"
@@ -109,7 +115,10 @@ class Office:
         return directory
 
     def set_up(self) -> None:
-        self._founder = self._founder.with_installation(install(self._environment, OLD_VERSION))
+        if self._binary is None:
+            self._founder = self._founder.with_installation(install(self._environment, OLD_VERSION))
+        else:
+            self._founder = self._founder.with_program(str(self._binary.absolute()))
         created = self._founder.p2pmods("team", "create", TEAM, "--private", GIT_HOST, "--yes")
         self._invite = created.rpartition("p2pmods join ")[2].split()[0]
 
@@ -156,6 +165,8 @@ class Office:
         author.git("tag", PRIVATE.version)
 
     def upgrade(self) -> str:
+        if self._binary is not None:
+            raise CannotRun("there is no older binary")
         try:
             self._follow_upgrade_steps()
         except Exception:  # Give the remaining steps a working installation.

@@ -10,7 +10,6 @@ import sys
 import threading
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
@@ -24,6 +23,7 @@ from tests.smoke.report import SmokeFailure
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
     from p2pmods.go.gomod.module import ModuleVersion
     from simulations.fake_upstream import FakeUpstream
@@ -36,12 +36,12 @@ IGNORED_VARIABLES: Final = re.compile(r"CI|GO(?!ROOT$)[A-Z0-9]+|GIT_\w+|SSL_CERT
 
 @dataclass(frozen=True)
 class User:
-    """Someone who runs commands in `directory`, with the p2pmods of `python`. A failure raises SmokeFailure."""
+    """Someone who runs commands in `directory`, with `program` as their p2pmods. A failure raises SmokeFailure."""
 
     name: str
     env: dict[str, str]
     directory: Path
-    python: Path = Path(sys.executable)
+    program: tuple[str, ...] = (sys.executable, "-m", "p2pmods")
 
     def having(self, **variables: str) -> User:
         return replace(self, env=self.env | variables)
@@ -51,14 +51,17 @@ class User:
 
     def with_installation(self, python: Path) -> User:
         """Return this user with the p2pmods that is installed for `python`, instead of the checkout."""
-        return replace(self, python=python).having(PYTHONPATH=str(SITE) if IS_SIMULATED else "")
+        return self.with_program(str(python), "-m", "p2pmods")
+
+    def with_program(self, *program: str) -> User:
+        return replace(self, program=program).having(PYTHONPATH=str(SITE) if IS_SIMULATED else "")
 
     def p2pmods(self, *arguments: str) -> str:
         return _output_of(f"p2pmods {arguments[0]}", self.try_p2pmods(*arguments))
 
     def try_p2pmods(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Run a command that may fail."""
-        return self._run("p2pmods", [str(self.python), "-m", "p2pmods"], arguments)
+        return self._run("p2pmods", list(self.program), arguments)
 
     def go(self, *arguments: str) -> str:
         return _output_of(f"go {arguments[0]}", self._run("go", [str(find_go(self.env) or "go")], arguments))
