@@ -170,7 +170,8 @@ class RemovalReport(TypedDict):
     """`rm --json`."""
 
     removed: list[str]
-    missing: list[str]  # not cached, and so not blocked
+    missing: list[str]  # not cached
+    blocked: NotRequired[list[str]]  # the versions of both lists; an older node blocks only those that it has removed
     bucket: NotRequired[str]  # the URL of the node's bucket, which keeps its copies
 
 

@@ -28,6 +28,13 @@ def parallel_nodes(data: Path) -> list[RunningNode]:
     return list(filter(None, map(_find_parallel, parallel_directories(data))))
 
 
+def post_to_parallel_nodes(data: Path, path: str, body: object) -> None:
+    """Repeat a change to `data` in the parallel nodes that respond."""
+    for node in parallel_nodes(data):
+        with suppress(UserError):  # Its command may have ended meanwhile.
+            node.post(path, body)
+
+
 def enclosing_parallel_node(data: Path) -> RunningNode | None:
     """Return the node of the `p2pmods run` that has started this command, if that node is a parallel one."""
     named = filter(is_named_in_goproxy, parallel_directories(data))

@@ -248,21 +248,21 @@ async def _verify(node: CommandTarget, request: ControlRequest) -> VerifyReport:
 
 @route("POST", "rm")
 async def _remove(node: CommandTarget, request: ControlRequest) -> RemovalReport:
-    """Remove and block module versions. Those that are not cached are reported as `missing` and not blocked.
+    """Remove and block module versions. Those that are not cached are blocked too, but are reported as `missing`.
 
-    A denied version is always blocked, because it may be on its way here or in the bucket.
+    A denied version counts as removed, because it may be on its way here or in the bucket. A repeated block gets a
+    new date, so that it outranks the `get` of a parallel job that has not been merged yet.
     """
-    report: RemovalReport = {"removed": [], "missing": []}
+    report: RemovalReport = {"removed": [], "missing": [], "blocked": []}
     local_files = node.commands.local_files
     for module in await request.body.modules():
         states = {mark.state for mark in node.commands.store.marks(module)}
         is_known = MarkState.DENIED in states or await trio.to_thread.run_sync(local_files.has_version, module)
         has_files = await trio.to_thread.run_sync(node.commands.store.kept.has_any_file, module)
-        if has_files or (is_known and MarkState.REMOVED not in states):
-            await trio.to_thread.run_sync(node.commands.store.remove, module)
-            report["removed"].append(str(module))
-        else:
-            report["missing"].append(str(module))
+        is_removed = has_files or (is_known and MarkState.REMOVED not in states)
+        await trio.to_thread.run_sync(node.commands.store.remove, module)
+        (report["removed"] if is_removed else report["missing"]).append(str(module))
+        report["blocked"].append(str(module))
     if node.commands.bucket_url is not None:
         report["bucket"] = node.commands.bucket_url
     return report

@@ -376,10 +376,12 @@ def test_strict_token_is_read_once_and_ends_with_its_record(tmp_path, monkeypatc
     assert token.current() == expected
 
 
-async def test_rm_of_an_uncached_version_does_not_block_it(world: World) -> None:
+async def test_rm_of_an_uncached_version_blocks_it_until_it_is_allowed(world: World) -> None:
     world.publish()
     async with world.node() as node:
         assert (await node.control("POST", "rm", {"modules": [str(WIDGET)]}))["missing"] == [str(WIDGET)]
+        assert (await node.get(MOD)).status_code == 403
+        await node.control("POST", "allow", {"modules": [str(WIDGET)]})
         assert (await node.get(MOD)).status_code == 200
 
 

@@ -10,12 +10,14 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from p2pmods.base.errors import UserError, printable_problem
+from p2pmods.base.errors import StoreError, UserError, printable_problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.base.system.ci import is_ci_job
 from p2pmods.cli.client.node_lease import own_node
+from p2pmods.cli.client.node_or_disk import connect_to_node
+from p2pmods.cli.client.parallel_nodes import post_to_parallel_nodes
 from p2pmods.cli.client.sessions import open_session
-from p2pmods.cli.client.settings_and_store import load_settings
+from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_settings
 from p2pmods.cli.modules.get_plan import GetPlan, plan_targets
 from p2pmods.cli.options import complete_files, json_option, with_settings
 from p2pmods.cli.report.failures import failure_lines
@@ -215,7 +217,7 @@ def fetch_targets(
             uses_reserve=True,
         )
         if unblocks and plan.named:  # No query has been resolved yet.
-            node.post("allow", {"modules": list(map(str, plan.named))})
+            _unblock(node, data_directory_from_flags(flags), list(map(str, plan.named)))
         coverage = Coverage()
         with reporting_outage(session), scratch_directory("go") as scratch:
             prefetcher = Prefetcher(session, scratch, platforms)
@@ -241,6 +243,17 @@ def fetch_targets(
         yield GetOutcome(session, failed, unproven, node, list(plan.projects), is_offline, coverage, pins)
         if not failed or coverage.omitted.keys() - map(str, plan.projects):  # Otherwise the failures say it all.
             coverage.print_omitted()
+
+
+def _unblock(node: RunningNode, data: Path, names: list[str]) -> None:
+    """Undo `p2pmods rm` in `node`, and in the other nodes of `data`, which that command has also reached."""
+    body = {"modules": names}
+    node.post("allow", body)
+    if node.parallel_directory is not None:
+        # If the directory is out of reach, its block is lifted when this node is merged.
+        with contextlib.suppress(UserError, StoreError), connect_to_node(data) as original:
+            original.post("allow", body)
+    post_to_parallel_nodes(data, "allow", body)
 
 
 def _prove(node: RunningNode, files: Sequence[FileKey], *, is_offline: bool) -> int | None:

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import click
 
-from p2pmods.base.errors import UsageError, UserError, printable, printable_problem
+from p2pmods.base.errors import UsageError, printable, printable_problem
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.client.node_or_disk import connect_to_node
-from p2pmods.cli.client.parallel_nodes import parallel_nodes
-from p2pmods.cli.client.settings_and_store import data_directory
+from p2pmods.cli.client.parallel_nodes import post_to_parallel_nodes
+from p2pmods.cli.client.settings_and_store import NoStore, data_directory
 from p2pmods.cli.modules.targets import parse_module_version
 from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.report.rule_reach import block_hints
@@ -22,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from p2pmods.base.reports.modules import VerifyReport
+    from p2pmods.base.reports.modules import RemovalReport, VerifyReport
 
 EXIT_FAILURE: Final = 1
 
@@ -78,7 +77,7 @@ def _print_verified(report: VerifyReport) -> None:
 @json_option
 def remove(names: Sequence[str], data: Path | None, *, as_json: bool) -> int:
     """The node refuses to download or serve the version until you request it with `p2pmods get MODULE@VERSION`. Go's
-    module cache is not changed. Only a version that is cached or denied can be blocked.
+    module cache is not changed. A version that is not cached is blocked too, but the exit status is then 1.
 
     Examples:
       p2pmods rm example.com/lib@v1.2.3
@@ -87,11 +86,9 @@ def remove(names: Sequence[str], data: Path | None, *, as_json: bool) -> int:
         raise UsageError(f"no module specified\nhint: run `{suggest('rm MODULE@VERSION')}`")
     modules = [parse_module_version(name) for name in names]
     directory = data_directory(data)
-    with connect_to_node(directory) as node:
-        report = node.post("rm", {"modules": [str(module) for module in modules]})
-    for parallel in parallel_nodes(directory) if report["removed"] else ():
-        with suppress(UserError):  # Its command may have ended meanwhile.
-            parallel.post("rm", {"modules": report["removed"]})
+    report = _remove_from(directory, [str(module) for module in modules])
+    blocked = report.get("blocked", report["removed"])
+    post_to_parallel_nodes(directory, "rm", {"modules": blocked})
     if as_json:
         echo_json(report)
     else:
@@ -100,10 +97,34 @@ def remove(names: Sequence[str], data: Path | None, *, as_json: bool) -> int:
             print_messages(block_hints(name.partition("@")[0]))
             echo(f"hint: to unblock it, run `{suggest(f'get {printable(name)}')}`")
         for name in report["missing"]:
-            echo_err(f"p2pmods: cannot remove {printable(name)}: it is not in the cache")
+            _print_missing(name, is_blocked=name in blocked)
         if report["missing"]:
             echo_err(f"hint: list a module's cached versions with `{suggest('why MODULE')}`")
         if bucket := report.get("bucket"):
             echo(f"The bucket {printable(bucket)} keeps a version until its writer has both removed and denied it.")
             echo("hint: to delete a version there, add a `[[deny]]` rule and run this command on the seed")
     return EXIT_FAILURE if report["missing"] else 0
+
+
+def _remove_from(data: Path, names: list[str]) -> RemovalReport:
+    """Remove and block versions, even before the first build has created the cache."""
+    with connect_to_node(data) as node:
+        try:
+            return node.post("rm", {"modules": names})
+        except NoStore:
+            from p2pmods.cli.client.stopped_node import opened_store  # Imported late, because it is slow to load.
+
+            with opened_store(data, None, may_create=True):
+                pass
+            return node.post("rm", {"modules": names})
+
+
+def _print_missing(name: str, *, is_blocked: bool) -> None:
+    shown = printable(name)
+    if is_blocked:
+        echo_err(f"p2pmods: {shown} is not in the cache, but it is now blocked")
+        print_messages(block_hints(name.partition("@")[0]))
+        echo_err(f"hint: to unblock it, run `{suggest(f'get {shown}')}`")
+    else:
+        echo_err(f"p2pmods: cannot block {shown}: it is not in the cache, and the running node is too old")
+        echo_err(f"hint: restart the node (run `{suggest('stop')}`, then start it again) and retry")

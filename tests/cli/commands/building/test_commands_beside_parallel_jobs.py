@@ -96,6 +96,8 @@ async def test_removal_and_new_rules_apply_to_a_running_parallel_node(sandbox):
         assert (await sandbox.p2pmods("rm", str(GREET))).status == 0
         assert await zip_status(goproxy, GREET) == 403
         assert await zip_status(goproxy, COLOR) == 200
+        assert (await sandbox.p2pmods("get", str(GREET))).status == 0
+        assert await zip_status(goproxy, GREET) == 200
 
         (sandbox.data / "config.toml").write_text(f'[[deny]]\nmodule = "{COLOR.path}"\n')
         [node] = parallel_nodes(sandbox.data)

@@ -217,7 +217,7 @@ async def test_commands_do_not_create_a_missing_data_directory(sandbox: Sandbox)
     status = json.loads((await sandbox.p2pmods("status", "--json")).out)
     assert status["held"]["modules"] == 0
     assert status["traffic"] == {str(kind): {"files": 0, "bytes": 0} for kind in SourceKind}
-    for command in (["why", str(GREET)], ["verify", "--all"], ["rm", str(GREET)]):
+    for command in (["why", str(GREET)], ["verify", "--all"]):
         result = await sandbox.p2pmods(*command)
         assert result.status == 1
         assert is_one_error(result.err)
