@@ -26,6 +26,7 @@ from p2pmods.node.builders.upstream import UpstreamParts, build_upstream
 from p2pmods.node.handle import Node
 from p2pmods.node.node_file import NodeFile, remove_node_file, write_node_file
 from p2pmods.node.parallel_merger import TEMPORARY_POLL_INTERVAL, ParallelMerger
+from p2pmods.node.parallel_records import RecordMerger
 from p2pmods.node.pending_saves import PendingSaves
 from p2pmods.node.status import StatusReporter
 from p2pmods.proxy.maintenance.upstream_probes import UpstreamProbes
@@ -194,7 +195,8 @@ async def _start_background_tasks(parts: NodeParts) -> None:
 
 
 async def _start_merging(context: NodeContext, core: CoreParts, sumdb: SumdbParts) -> None:
-    merger = ParallelMerger(context.store, core.privacy, core.projects, sumdb.client, context.limits)
+    records = RecordMerger(context.store.data, sumdb.client, core.alarms.database_forked, context.limits.sumdb)
+    merger = ParallelMerger(context.store, core.privacy, core.projects, records, context.limits)
     interval = TEMPORARY_POLL_INTERVAL if context.is_temporary else context.limits.projects.poll_interval
     await context.background.start(supervised, "merging parallel commands' downloads", partial(merger.run, interval))
 

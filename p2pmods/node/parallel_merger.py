@@ -6,24 +6,20 @@
 from __future__ import annotations
 
 import time
-from contextlib import closing, suppress
+from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
 import structlog
 import trio
 
-from p2pmods.base.concurrency.request_context import offline_command
 from p2pmods.base.concurrency.supervision import error_boundary
 from p2pmods.base.concurrency.ticks import next_tick
-from p2pmods.base.errors import P2pmodsError, SourceError, SumdbError
+from p2pmods.base.errors import P2pmodsError
 from p2pmods.builds.projects.known.registry import Projects
 from p2pmods.builds.projects.requirements.needs import Needs
 from p2pmods.config.policy.rules import Rules
-from p2pmods.node.control.importing import DirectorySumdb
-from p2pmods.sources.sumdb_client.upstream_source import RemoteLog
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.datadir.parallel import created_at, is_finished, parallel_directories, remove_parallel
-from p2pmods.store.files.sumdb import SumdbFiles
 from p2pmods.store.merging import merge_store
 from p2pmods.store.store import Store
 from p2pmods.store.trust.manifest import Signers
@@ -33,7 +29,7 @@ if TYPE_CHECKING:
 
     from p2pmods.config.privacy.privacy import Privacy
     from p2pmods.node.builders.limits import NodeLimits
-    from p2pmods.sources.sumdb_client.interface import SumdbClient
+    from p2pmods.node.parallel_records import RecordMerger
 
 # Seconds between the checks of a temporary node. A parallel node's command waits for the merge before it exits.
 TEMPORARY_POLL_INTERVAL: Final = 0.2
@@ -45,12 +41,12 @@ class ParallelMerger:
     """Runs in the node that has the original directory open."""
 
     def __init__(
-        self, store: Store, privacy: Privacy, projects: Projects, sumdb: SumdbClient, limits: NodeLimits
+        self, store: Store, privacy: Privacy, projects: Projects, records: RecordMerger, limits: NodeLimits
     ) -> None:
         self._store = store
         self._privacy = privacy
         self._projects = projects
-        self._sumdb = sumdb
+        self._records = records
         self._limits = limits
 
     async def run(self, interval: float, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -79,19 +75,9 @@ class ParallelMerger:
             return
         # Without the privacy records, this node could send the new files' paths to a proxy.
         await trio.to_thread.run_sync(self._privacy.merge, directory)
-        await self._merge_checksum_records(directory)
+        await self._records.merge(directory)
         await trio.to_thread.run_sync(self._merge_files, directory)
         await trio.to_thread.run_sync(self._merge_projects, directory)
-
-    async def _merge_checksum_records(self, directory: Path) -> None:
-        """Verify the new records against this node's tree head, without the network."""
-        files = SumdbFiles(directory, self._sumdb.name)
-        source = RemoteLog(self._sumdb.name, DirectorySumdb(Layout(directory).modules.absolute().as_uri()))
-        with offline_command(is_offline=True):
-            for module in await trio.to_thread.run_sync(files.recorded_versions):
-                with suppress(SourceError, SumdbError):
-                    await self._sumdb.prove_from(module, source)
-        await trio.to_thread.run_sync(files.copy_alarm_to, self._store.data)
 
     def _merge_files(self, directory: Path) -> None:
         with closing(Store.open(directory, limits=self._limits.store, rules=Rules, signers=Signers)) as other:

@@ -21,7 +21,7 @@ from p2pmods.store.index.recovery import LIFT_EVENTS, placeholder_row
 from p2pmods.store.types import RemoveReport, StoredFile, StoredZip
 
 if TYPE_CHECKING:
-    from collections.abc import Container
+    from collections.abc import Callable, Container
 
     from p2pmods.store.core import StoreCore
     from p2pmods.store.pinned import PinnedFiles
@@ -165,13 +165,17 @@ class Withdrawer:
                 core.quarantine(stored, reason)
         self._pinned.quarantine_version(module, reason)
 
-    def lift(self, module: ModuleVersion, state: MarkState) -> bool:
-        """Remove a mark. Return False if there was none. Raises StoreError."""
+    def lift(self, module: ModuleVersion, state: MarkState, may_lift: Callable[[], bool] = lambda: True) -> bool:
+        """Remove a mark, if `may_lift` agrees while no mark can change. Return False otherwise. Raises StoreError.
+
+        A parallel node logs the request in either case, because the original may have a newer mark.
+        """
         core = self._core
         with core.path_lock(module.path):
-            lifted = core.marks.lift(module, state)
+            lifted = may_lift() and core.marks.lift(module, state)
             if lifted:
                 core.generation += 1
+            if lifted or core.layout.original is not None:
                 core.audit.marked(LIFT_EVENTS[state], module)
             return lifted
 

@@ -609,9 +609,9 @@ class Store:
                     fs.unlink(path)
         return RemoveReport(module, stored.files + len(sizes), stored.bytes + sum(sizes))
 
-    def lift_tombstone(self, module: ModuleVersion) -> bool:
+    def lift_tombstone(self, module: ModuleVersion, may_lift: Callable[[], bool] = lambda: True) -> bool:
         """Remove the tombstone because the user wants `module` again. Return False if there was none."""
-        return self._withdrawer.lift(module, MarkState.REMOVED)
+        return self._withdrawer.lift(module, MarkState.REMOVED, may_lift)
 
     def withdraw(self, module: ModuleVersion, state: MarkState, reason: str) -> None:
         """Stop serving a version that the upstream refuses. `state` is one of UPSTREAM_STATES. Blocks.

@@ -8,14 +8,17 @@ from pathlib import Path
 
 import pytest
 
-from p2pmods.base.errors import StoreInUse
+from p2pmods.base.errors import StoreInUse, SumdbSecurityError
 from p2pmods.builds.projects.limits import ProjectLimits
 from p2pmods.config.policy.marks import MarkState
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.node.parallel_records import connect_trees
 from p2pmods.store.datadir import fs, lifecycle
 from p2pmods.store.datadir.parallel import parallel_directories, parallel_directory
+from p2pmods.store.files.sumdb import SumdbFiles
 from p2pmods.store.trust.evidence import Pin, Source, SourceKind
 from p2pmods.store.trust.file_verification import ExpectedHash, admit, check_mod
+from simulations.forkable_log import ForkableLog
 from tests.polling import wait_until
 from tests.sessions import command, go_sum
 from tests.world import WIDGET
@@ -209,3 +212,79 @@ async def test_data_directory_is_not_deleted_under_a_parallel_node(world):
             lifecycle.delete(world.directory / "node")
     lifecycle.delete(world.directory / "node")
     assert not (world.directory / "node").exists()
+
+
+@pytest.mark.parametrize("was_blocked", [True, False])
+@pytest.mark.parametrize("last", ["rm", "allow"])
+async def test_later_of_a_removal_and_a_parallel_nodes_get_wins(world, was_blocked, last):
+    body = {"modules": [str(world.publish())]}
+    async with world.node() as first:
+        if was_blocked:
+            await first.control("POST", "rm", body)
+        async with parallel(world) as second:
+            if last == "allow":
+                await first.control("POST", "rm", body)
+            await second.control("POST", "allow", body)
+            await responses(world, second, WIDGET)
+            if last == "rm":
+                await first.control("POST", "rm", body)
+        await merged(world)
+        assert first.node.store.has(ZIP) == (last == "allow")
+        assert (await first.get(ZIP)).status_code == (200 if last == "allow" else 403)
+
+
+@pytest.mark.parametrize("recurs", [True, False])
+async def test_cleared_alarm_returns_only_if_the_parallel_node_raises_it_afterward(world, recurs):
+    async with world.node() as first:
+        first.node.store.alarms.raise_alarm("hash:x", "conflicting hashes")
+        async with parallel(world) as second:
+            second.node.store.alarms.raise_alarm("hash:x", "conflicting hashes")
+            first.node.store.alarms.acknowledge(first.node.store.alarms.all())
+            if recurs:
+                second.node.store.alarms.raise_alarm("hash:x", "conflicting hashes")
+        await merged(world)
+        assert [not alarm.acknowledged for alarm in first.node.store.alarms.all()] == [recurs]
+
+
+@pytest.mark.parametrize("is_unfrozen", [True, False])
+async def test_parallel_node_freezes_the_database_unless_the_user_has_unfrozen_it_since(world, is_unfrozen):
+    name = "sum.example.org"
+    async with world.node(sumdb="off") as first:
+        store = first.node.store
+        async with parallel(world) as second:
+            SumdbFiles(second.node.store.data, name).freeze(SumdbSecurityError(name, b"a", b"b", "a fork"), {})
+            if is_unfrozen:
+                store.alarms.raise_alarm(f"sumdb:{name}", "a fork")
+                store.alarms.acknowledge(store.alarms.all())
+        await merged(world)
+        assert store.is_frozen(name) != is_unfrozen
+
+
+@pytest.mark.parametrize("database", ["same", "off", "other"])
+async def test_records_of_different_trees_are_merged_whichever_database_the_merging_node_uses(world, database):
+    keys = {"same": world.log.verifier_key, "off": "off", "other": ForkableLog("sum.example.net").verifier_key}
+    world.publish()
+    async with world.node(sumdb=keys[database]):
+        async with parallel(world) as early:
+            await responses(world, early, WIDGET)
+            world.log.grow(600)
+            async with parallel(world) as late:
+                await responses(world, late, world.publish(GADGET))
+            await wait_until(lambda: len(parallel_directories(world.directory / "node")) == 1)
+            await connect_trees(early.node.sumdb, world.directory / "node")
+        await merged(world)
+    async with world.node(offline=True) as later:
+        for module in (WIDGET, GADGET):
+            assert (await later.get(f"/sumdb/sum.example.org/lookup/{module}")).status_code == 200
+
+
+async def test_tampered_record_is_not_merged_by_a_node_without_a_checksum_database(world):
+    async with world.node(sumdb="off") as first:
+        async with parallel(world) as second:
+            await responses(world, second, world.publish())
+            await responses(world, second, world.publish(GADGET))
+            record = SumdbFiles(second.node.store.data, "sum.example.org").lookup_path(GADGET)
+            await wait_until(record.exists)
+            record.write_bytes(record.read_bytes().replace(b"h1:", b"h1:A", 1))
+        await merged(world)
+        assert SumdbFiles(first.node.store.data, "sum.example.org").recorded_versions() == [WIDGET]

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
+from p2pmods.node.parallel_records import save_sumdb_key
 from p2pmods.proxy.ingest.peer_sumdb import AnonymousUpstream, MemorySumdbCache, PeerSumdbClient
 from p2pmods.sources.sumdb_client.client import CachingSumdbClient, SumdbPeering, SumdbStorage
 from p2pmods.sources.sumdb_client.interface import NoSumdb
@@ -32,6 +33,8 @@ def build_sumdb(context: NodeContext, core: CoreParts, upstream: UpstreamParts, 
     if setting is None:
         return SumdbParts(client=NoSumdb(), for_peers=None)
 
+    if context.store.original is not None:
+        save_sumdb_key(config.data, setting.verifier_key)
     on_alarm = partial(core.alarms.database_forked, setting.name)
     files = SumdbFiles(config.data, setting.name, clock=upstream.clock.latest, original=context.store.original)
     memory_cache = MemorySumdbCache(files.root, context.limits.for_peers.max_cache_bytes)

@@ -216,6 +216,12 @@ class CachingSumdbClient:
     async def sync_with_go(self) -> None:
         await self._heads.sync_with_go()
 
+    async def add_head(self, note: bytes) -> None:
+        with contextlib.suppress(MalformedData, SourceError, SumdbError):
+            head = open_head(note, self._log.verifier)
+            if all(head.tree != stored.tree for stored in self._log.heads):
+                await self._sources.fetch(partial(self._checker.merge_head, head))
+
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         await self._records.count_stored()
         await self._heads.sync_with_go(local_only=True)

@@ -111,6 +111,9 @@ class SumdbClient(Protocol):
     async def sync_with_go(self) -> None:
         """Merge the local `go` command's tree head into the log. On failure, `statistics().problem` says why."""
 
+    async def add_head(self, note: bytes) -> None:
+        """Store a signed tree head, with the tiles that connect it to the current one. Does nothing if that fails."""
+
     def tree_state(self) -> tuple[int, int]:
         """Return the current head's size and how many tile levels may be incomplete, for an AskRecord message."""
 
@@ -164,6 +167,9 @@ class NoSumdb:
         return b""
 
     async def sync_with_go(self) -> None:
+        pass
+
+    async def add_head(self, note: bytes) -> None:
         pass
 
     async def check_peer_head(self, note: bytes, node_id: str) -> PeerHeadResult:

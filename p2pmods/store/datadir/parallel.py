@@ -13,6 +13,7 @@ which begins as a snapshot of the *original* directory:
 
 A parallel node never changes the original. It locks the file beside its directory, and the system releases that lock
 however the node ends. The node that has the original open then merges the directory, and deletes it.
+`store/merging.py` says which of two conflicting changes wins.
 """
 
 from __future__ import annotations
@@ -151,6 +152,11 @@ def parallel_directories(original: Path) -> list[Path]:
 def created_at(directory: Path) -> int:
     """Return the Unix time of a parallel directory's snapshot, rounded down."""
     return int(directory.name.partition("-")[0])
+
+
+def sumdb_key_file(directory: Path) -> Path:
+    """Return the file in which a parallel node leaves the verifier key of its checksum database for the merge."""
+    return directory / DeclaredFile.SUMDB.file_name / ".key"
 
 
 def is_finished(directory: Path) -> bool:

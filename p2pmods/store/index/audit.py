@@ -24,6 +24,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
@@ -34,7 +35,7 @@ from p2pmods.store.datadir import fs
 from p2pmods.store.trust.evidence import Source, evidence_to_json, source_to_json
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Collection, Iterator, Mapping
     from pathlib import Path
 
     from p2pmods.base.reports.modules import EvidenceReport
@@ -199,14 +200,20 @@ def _line(at: float, event: str, **fields: Any) -> bytes:
     return entry_line({"at": at, "event": event, **fields})
 
 
-def read_audit(path: Path) -> Iterator[dict[str, Any]]:
-    """Yield the complete entries of the log, oldest first, or nothing if there is no log. Raises OSError."""
+def read_audit(path: Path, events: Collection[str] = ()) -> Iterator[dict[str, Any]]:
+    """Yield the complete entries of the log, oldest first, or nothing if there is no log. Raises OSError.
+
+    With `events`, the lines of other events are skipped without being parsed.
+    """
+    is_wanted = re.compile(f'"event":"(?:{"|".join(events)})"'.encode() if events else b"").search
     try:
         stream = fs.stream_regular(path)
     except FileNotFoundError:
         return
     with stream:
         while line := stream.readline(MAX_LINE_LENGTH):
+            if not is_wanted(line):
+                continue
             try:
                 entry = json.loads(line)
             except (ValueError, RecursionError):

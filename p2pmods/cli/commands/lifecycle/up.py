@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, cast
 import structlog
 import trio
 
-from p2pmods.base.concurrency.supervision import supervised
+from p2pmods.base.concurrency.supervision import error_boundary, supervised
 from p2pmods.base.concurrency.ticks import next_tick
 from p2pmods.base.errors import StoreInUse, UserError, leaf_exceptions, printable
 from p2pmods.base.httpd.certificate import format_time
@@ -56,6 +56,7 @@ from p2pmods.config.values.values import Address
 from p2pmods.mesh.discovery.interfaces import InterfaceKind
 from p2pmods.node.mesh_loader import load_runner
 from p2pmods.node.mesh_parts import mesh_problem
+from p2pmods.node.parallel_records import connect_trees
 from p2pmods.node.run import run_node
 from p2pmods.store.datadir.node_leases import is_leased
 from p2pmods.version import installed_version
@@ -220,7 +221,7 @@ async def _main(
             nursery.start_soon(supervised, "removal", _stop_after_removal, removal, nursery.cancel_scope)
             nursery.start_soon(supervised, "standstill", stand_still_during_deletion, config.data, beat)
         if with_parent:
-            nursery.start_soon(supervised, "parent process watcher", _stop_with_parent, config, nursery.cancel_scope)
+            nursery.start_soon(supervised, "parent process watcher", _stop_with_parent, node, nursery.cancel_scope)
         elif is_service:
             log.info("node started", version=installed_version(), pid=os.getpid(), data=str(config.data))
             nursery.start_soon(supervised, "upgrades", _stop_after_upgrade, node, installation, nursery.cancel_scope)
@@ -274,7 +275,7 @@ async def _wait_for_scan(node: Node) -> None:
             await trio.sleep(0.01)
 
 
-async def _stop_with_parent(config: Config, scope: trio.CancelScope) -> None:
+async def _stop_with_parent(node: Node, scope: trio.CancelScope) -> None:
     """Stop the node once standard input is closed and no other command is using it."""
     ended = trio.Event()
     token = trio.lowlevel.current_trio_token()
@@ -289,7 +290,10 @@ async def _stop_with_parent(config: Config, scope: trio.CancelScope) -> None:
 
     threading.Thread(target=watch, name="parent", daemon=True).start()
     await ended.wait()
-    await _wait_unused(config)
+    await _wait_unused(node.config)
+    if node.store.original is not None:
+        with error_boundary("preparing the checksum records for the merge"):
+            await connect_trees(node.sumdb, node.store.original)
     scope.cancel()
 
 
