@@ -10,6 +10,7 @@
   there are none: any value changes how `go` resolves `-u=patch` and replaced modules.
 - NO_PROXY gains the share's host, which a web proxy cannot reach. `go` reads no_proxy only while NO_PROXY is empty,
   so the line continues the list that was in effect. The host has no port or brackets, which not all tools can parse.
+  A lone `*` stays as it is, because curl and Git ignore it in a list.
 - GOPATH and GOMODCACHE are new for each class. `go` saves tree heads of the checksum database in both, and cannot
   reconcile those with the proxy's while offline.
 - GOBIN stays where it was. It is added to PATH, because handouts expect tools in `$(go env GOPATH)/bin`.
@@ -37,7 +38,8 @@ def posix_line(url: str) -> str:
     proxies = """$(echo "$GOPROXY"|sed 's/,[a-z]*$//;y/,/|/')"""
     proxy = f'GOPROXY="{url}|{proxies}|file://$GOPATH/pkg/mod/cache/download,,$GOPROXY"'
     private = f'GONOPROXY="$({_GO_ENV} {_PRIVATE_LISTS}|grep .|paste -sd, -)"'
-    direct = f'''NO_PROXY="{urlsplit(url).hostname},$(echo "$NO_PROXY"|grep .||echo "$no_proxy")"'''
+    no_proxy = '$(echo "$NO_PROXY"|grep .||echo "$no_proxy")'
+    direct = f'''NO_PROXY="$(echo "{urlsplit(url).hostname},{no_proxy}"|sed 's/^[^,]*,[*]$/*/')"'''
     return f"{_posix([own, private, direct], _class_name(url))} {proxy}"
 
 
@@ -47,7 +49,8 @@ def powershell_line(url: str) -> str:
     cache = r"'|file:///'+$env:GOMODCACHE.Replace('\','/').TrimStart('/')+'/cache/download,,'"
     proxy = f"$env:GOPROXY='{url}|'+($p -replace ',[a-z]*$' -replace ',','|')+{cache}+$p"
     private = "$env:GONOPROXY=$n -ne '' -join ','"
-    direct = f"$env:NO_PROXY='{urlsplit(url).hostname},'+($env:NO_PROXY,$env:no_proxy)[!$env:NO_PROXY]"
+    no_proxy = "($env:NO_PROXY,$env:no_proxy)[!$env:NO_PROXY]"
+    direct = f"$env:NO_PROXY=('{urlsplit(url).hostname},'+{no_proxy}) -replace '^[^,]*,[*]$','*'"
     return _powershell(
         f"$b,$g,$p,$n=go env GOBIN GOPATH GOPROXY {_PRIVATE_LISTS}", [own, proxy, private, direct], _class_name(url)
     )

@@ -59,20 +59,21 @@ async def test_paths_for_a_corporate_proxy_or_a_team_bypass_the_share(
 
 
 @pytest.mark.parametrize(
-    ("own", "kept"),
+    ("own", "expected"),
     [
-        ({}, ""),
-        ({"no_proxy": "*.a.example, b.example"}, "*.a.example, b.example"),
-        ({"NO_PROXY": "a.example", "no_proxy": "b.example"}, "a.example"),
+        ({}, "::1,127.0.0.1,"),
+        ({"no_proxy": "*.a.example, b.example"}, "::1,127.0.0.1,*.a.example, b.example"),
+        ({"NO_PROXY": "a.example", "no_proxy": "b.example"}, "::1,127.0.0.1,a.example"),
+        ({"NO_PROXY": "*"}, "*"),
     ],
 )
 async def test_no_proxy_continues_the_list_that_go_was_using(
-    tmp_path: Path, shell: str, own: dict[str, str], kept: str
+    tmp_path: Path, shell: str, own: dict[str, str], expected: str
 ) -> None:
     student = Student(tmp_path, shell)
     student.env |= own
     found = await student.run(line(shell), line(shell, MOVED), "env")
-    assert f"NO_PROXY=::1,127.0.0.1,{kept}" in found.splitlines()
+    assert f"NO_PROXY={expected}" in found.splitlines()
     assert "no_proxy" not in own or f"no_proxy={own['no_proxy']}" in found.splitlines()
 
 
