@@ -13,6 +13,7 @@ from p2pmods.mesh.messages import Clients, ListClients
 from p2pmods.protocol.directory.messages import ForwardToHome, Lookup
 from p2pmods.protocol.transfer.messages import MOD, ZIP, GetFile, GetMetadata, GetVersions, Versions
 from p2pmods.protocol.wire.codec import encode
+from p2pmods.proxy.fetch.peers.activity import PeerActivity
 from simulations import upstream_faults as faults
 from tests.go_commands import go, project
 from tests.mesh.downloads import FROM_PEERS, download, fetch_all
@@ -167,3 +168,44 @@ async def test_ordinary_lan_has_no_hub(cluster):
     await wait_until_connected(*nodes)
     for node in nodes:
         assert (node.node.mesh.isolation.hubs(), node.node.mesh.isolation.clients()) == ((), [])
+
+
+async def test_download_continues_upstream_when_the_hub_leaves(world, cluster):
+    (module,) = publish(world, 1, size=200_000)
+    hub, bob, cy = await start(cluster, {})
+    world.upstream.fault(".zip", faults.trickle(len(world.zips[module]) // 12, 0.25))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(fetch_all, [bob, cy], module)
+        await wait_until(lambda: any(hub.node.mesh.relay._in_flight))
+        await cluster.stop(hub)
+    assert world.request_count(".zip") == 2
+    assert not cy.node.mesh.isolation.hubs()
+
+
+def expects_many_downloaders(cluster, client):
+    return PeerActivity(lambda: [client.node.mesh], cluster.nursery).has_many_downloaders()
+
+
+async def test_isolated_client_assumes_that_others_are_downloading(cluster):
+    _, _, cy = await start(cluster, {})
+    assert expects_many_downloaders(cluster, cy)
+
+
+async def test_firewalled_pair_does_not_assume_that(cluster, monkeypatch, isolated_ports):
+    """With that assumption, a slow peer would get no hedge."""
+    open_link = Links._open
+
+    async def open_unless_firewalled(links, endpoint, expect):
+        if endpoint.port in isolated_ports:
+            raise PeerError(expect or "", "connection refused")
+        return await open_link(links, endpoint, expect)
+
+    monkeypatch.setattr(Links, "_open", open_unless_firewalled)
+    ann = await cluster.start("ann")
+    await cluster.start("eve", ann)
+    bob, cy = await cluster.start("bob", ann), await cluster.start("cy", ann)
+    await wait_until(lambda: all(len(node.node.mesh.roles.machine.view.directors) == 2 for node in (bob, cy)))
+    with pytest.raises(PeerError):
+        await ask(cy, bob, GetVersions(WIDGET.path))
+    await wait_until(lambda: bob.node.mesh.isolation.hubs() and bob.node.mesh.roles.machine.is_firewalled)
+    assert not expects_many_downloaders(cluster, bob)

@@ -80,9 +80,15 @@ class Isolation:
         return tuple(filter(self._may_be_hub, sorted(view.directors.intersection(linked, self._brokers.values()))))
 
     def hub_for(self, node: str) -> str | None:
-        """Return the director through which this node must reach `node`, or None if it may try directly."""
+        """Return the director through which this node must reach `node`, or None if it may try directly.
+
+        A director is worth a dial: it is wired, or the evidence came only from two machines with firewalls.
+        """
         hubs = self.hubs()
-        return hubs[0] if hubs and node not in self._linked() else None
+        if not hubs or node in self._linked():
+            return None
+        is_untried_director = node in self._view().directors and node not in self._brokers
+        return None if is_untried_director else hubs[0]
 
     def is_hub_link(self, peer: str) -> bool:
         """Return whether `peer` is a hub of this node or one of its clients."""

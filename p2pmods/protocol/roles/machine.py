@@ -126,6 +126,7 @@ class Roles:
         self._dial_back_peers: dict[str, None] = {}  # peers to ask for a dial-back; the first is being asked
         self._is_isolated = False
         self._may_be_reached = True  # no dial-back has failed on this network
+        self.is_firewalled = False  # the last peer that tried to dial back could not connect
         self._unasked: BoundedDict[str, None] = BoundedDict(MAX_CONTACTS)  # new peers that have yet to be asked
         self._ask_ids = itertools.count(1)
         self._in_flight: dict[int, tuple[str, _Contact | None]] = {}  # by ask ID; None marks a dial-back
@@ -154,7 +155,7 @@ class Roles:
         for table in (self._lists, self._contacts, self._dial_back_peers, self._unasked, self._in_flight):
             table.clear()
         self._long_up_at, self._seat_free_since, self._crowded_until = now + LONG_UP_AFTER, math.inf, -math.inf
-        self._was_full, self._may_be_reached = False, bool(self._port)
+        self._was_full, self._may_be_reached, self.is_firewalled = False, bool(self._port), False
         self.record = self._membership.set_own_record(endpoints, flags | SERVES_LEAVES, now=now)
         self._update_view(now)
 
@@ -463,6 +464,8 @@ class Roles:
     def _dial_back_finished(self, node: str, response: object, now: float) -> None:
         del self._dial_back_peers[node]
         endpoint = response.endpoint if isinstance(response, DialBackReply) else None
+        if isinstance(response, DialBackReply):
+            self.is_firewalled = endpoint is None
         if not self._is_candidate(now):
             self._dial_back_peers.clear()
         elif endpoint is not None and endpoint.port == self._port:

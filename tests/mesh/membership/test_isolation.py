@@ -37,6 +37,11 @@ def test_isolated_node_uses_the_hub_for_every_node_without_a_link() -> None:
     assert [isolation.hub_for(node) for node in ("bob", "cy", "eve", "hub")] == ["hub", "hub", None, None]
 
 
+def test_a_director_is_dialed_until_that_has_failed() -> None:
+    isolation = Situation(view=View(frozenset({"hub", "bob", "eve"}))).isolation()
+    assert [isolation.hub_for(node) for node in ("bob", "eve")] == ["hub", None]
+
+
 @pytest.mark.parametrize(
     "situation",
     [

@@ -69,7 +69,7 @@ class PeerActivity:
 
     def _is_crowded(self) -> bool:
         """Return whether this node sees few of the others' requests, as in crowd mode or behind a hub."""
-        return any(mesh.lookups.is_crowded or mesh.isolation.hubs() for mesh in self._meshes())
+        return any(mesh.lookups.is_crowded or _is_on_guest_wifi(mesh) for mesh in self._meshes())
 
     def _downloading_peers(self) -> set[str]:
         now = trio.current_time()
@@ -123,3 +123,9 @@ async def _send_probe(mesh: Mesh, node: str, probe: _Probe) -> None:
         probe.was_prompt = False
     finally:
         probe.ended_at = trio.current_time()
+
+
+def _is_on_guest_wifi(mesh: Mesh) -> bool:
+    """Return whether the network seems to isolate its clients. In an office, a firewall is the likelier cause."""
+    may_be_firewall = mesh.roles.machine.is_firewalled and mesh.confinement is None
+    return bool(mesh.isolation.hubs()) and not may_be_firewall
