@@ -16,6 +16,8 @@ import pytest
 import trio
 
 from p2pmods.base.errors import FailureVerdict
+from p2pmods.base.reports.mesh import NearbyReport, PeersReport
+from p2pmods.base.reports.status import StatusReport
 from p2pmods.config.policy.marks import MarkState
 from p2pmods.config.settings.settings import SETTINGS
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
@@ -55,6 +57,10 @@ def declared():
     for name, enum in ENUMS.items():
         yield from (f"value {name} = {member.value}" for member in enum)
     yield from (f"value peer state = {member.name.lower()}" for member in MemberState)
+    # The nodes of this test have a custom checksum database, which rules out `nearby`.
+    for name, report in (("status", StatusReport), ("peers", PeersReport)):
+        if "nearby" in report.__annotations__:
+            yield from keys_of({"nearby": dict.fromkeys(NearbyReport.__annotations__)}, f"{name}: ")
 
 
 def flags_of(command, path):

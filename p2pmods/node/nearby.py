@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import time
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
@@ -77,7 +78,7 @@ class NearbySharing:
         report = suspended_report(self._watch.nearby)
         if mesh is None or self.guard is None:
             return report
-        return {**report, "active": True, "interface": self.guard.interface.name, "peers": len(mesh.connected())}
+        return {**report, "active": True, "interface": self.guard.interface.label, "peers": len(mesh.connected())}
 
     async def start(self, seconds: float | None, address: Address | None) -> None:
         """Start on this network, in place of any other. Raises UserError.
@@ -269,12 +270,24 @@ class NearbyWatch:
 async def _identify_network(address: Address | None, listen_host: str) -> Attachment:
     """Return the network that has `address`, or else that of the default route. Raises UserError."""
     attachment = await _choose_attachment(address, listen_host)
+    _require_restriction(attachment)
     attachment.resolve_gateways()
     with trio.move_on_after(GATEWAY_TIMEOUT):
         while attachment.gateways and not attachment.network().gateways:
             await trio.sleep(GATEWAY_POLL_INTERVAL)
             attachment = await _choose_attachment(address, listen_host)
     return attachment
+
+
+def _require_restriction(attachment: Attachment) -> None:
+    try:
+        attachment.check_restriction()
+    except OSError as error:
+        upgrade = "upgrade to Linux 5.7 or later; or, " if error.errno == errno.EPERM else ""
+        raise UserError(
+            f"cannot limit sharing to this network: {describe_error(error)}",
+            hint=f"{upgrade}to share on every network, run `{suggest('swarm join public')}`",
+        ) from error
 
 
 async def _choose_attachment(address: Address | None, listen_host: str) -> Attachment:

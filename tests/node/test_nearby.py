@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import socket
 import time
@@ -172,6 +173,28 @@ async def test_what_it_refuses(world, settings, body, message):
         assert response.is_error
         assert message in response.text
         assert (await saved(node)).nearby is None
+
+
+async def test_it_explains_a_kernel_that_lets_only_root_choose_an_interface(world, monkeypatch):
+    def refuse(_sock, _interface):
+        raise OSError(errno.EPERM, "Operation not permitted")
+
+    monkeypatch.setattr(local_network, "_restrict", refuse)
+    async with laptop(world) as node:
+        await node.control("DELETE", "swarms/public")
+        headers = {"Authorization": f"Bearer {node.secret}"}
+        response = await node.http.post("/-/api/v1/nearby", json=HOUR, headers=headers)
+        assert "upgrade to Linux 5.7" in response.text
+        assert (await saved(node)).nearby is None
+
+
+async def test_it_names_an_adapter_of_windows_as_the_user_knows_it(world, monkeypatch):
+    adapters = ifaddr.get_adapters()
+    for address in (address for adapter in adapters for address in adapter.ips):
+        address.nice_name = "Wi-Fi"
+    monkeypatch.setattr("p2pmods.mesh.discovery.interfaces.ifaddr", SimpleNamespace(get_adapters=lambda: adapters))
+    async with laptop(world) as node:
+        assert (await start(node))["nearby"]["interface"] == "Wi-Fi"
 
 
 @pytest.mark.parametrize(

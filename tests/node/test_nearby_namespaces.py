@@ -1,4 +1,4 @@
-"""A laptop that runs `p2pmods nearby` moves between two networks that have the same addresses."""
+"""Laptops that run `p2pmods nearby` find each other, and move between networks that have the same addresses."""
 
 from __future__ import annotations
 
@@ -47,11 +47,40 @@ class Lan:
         self.ip(machine, "link", "set", "eth0", "up")
 
 
+def started(stack, command, **options):
+    process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True, **options))
+    stack.callback(process.kill)
+    return process
+
+
+class Laptop:
+    """Runs p2pmods on a machine of the LAN, through the command `wrapper`."""
+
+    def __init__(self, lan, machine, home, *wrapper):
+        self._env = {"P2PMODS_DATA": str(home / "data"), "HOME": str(home), "P2PMODS_OFFLINE": "true"}
+        inside = [shutil.which("ip"), "netns", "exec", f"{lan.name}-{machine}"]
+        self._program = [*inside, *wrapper, sys.executable, "-m", "p2pmods"]
+
+    def run(self, *arguments):
+        command = [*self._program, *arguments]
+        return subprocess.run(command, env=self._env, check=True, capture_output=True, text=True).stdout
+
+    def start(self, stack):
+        """Start a node that is in no swarm."""
+        self.run("swarm", "leave", "public")
+        node = started(stack, [*self._program, "up"], env=self._env)
+        read_until(node, "ready ")
+        return node
+
+    def nearby(self):
+        return json.loads(self.run("status", "--json"))["nearby"]
+
+
 @pytest.fixture
 def lan():
     lan = Lan()
     with ExitStack() as stack:
-        for machine in ("switch", "venue", "airport", "laptop"):
+        for machine in ("switch", "venue", "airport", "laptop", "ann", "bob"):
             ip("netns", "add", f"{lan.name}-{machine}")
             stack.callback(ip, "netns", "delete", f"{lan.name}-{machine}")
             lan.ip(machine, "link", "set", "lo", "up")
@@ -68,41 +97,51 @@ def test_another_network_sees_nothing_and_coming_back_resumes(lan, tmp_path, gat
     lan.plug_in("venue", "near", gateway)
     lan.plug_in("laptop", "near", own)
     lan.ip("laptop", "route", "add", "default", "via", gateway.partition("/")[0])
-    env = {"P2PMODS_DATA": str(tmp_path / "data"), "HOME": str(tmp_path), "P2PMODS_OFFLINE": "true"}
-    program = [shutil.which("ip"), "netns", "exec", f"{lan.name}-laptop", sys.executable, "-m", "p2pmods"]
-
-    def p2pmods(*arguments):
-        return subprocess.run([*program, *arguments], env=env, check=True, capture_output=True, text=True).stdout
-
-    def is_active():
-        return json.loads(p2pmods("status", "--json"))["nearby"]["active"]
+    laptop = Laptop(lan, "laptop", tmp_path)
 
     def move(bridge):
         for change in (["down"], ["master", bridge], ["up"]):
             lan.ip("switch", "link", "set", "laptop", *change)
 
     with ExitStack() as stack:
-
-        def started(command, **options):
-            process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True, **options))
-            stack.callback(process.kill)
-            return process
-
-        p2pmods("swarm", "leave", "public")
-        node = started([*program, "up"], env=env)
-        read_until(node, "ready ")
-        lines = p2pmods("nearby", gateway.partition("/")[0], "--for", "90m").splitlines()
+        node = laptop.start(stack)
+        lines = laptop.run("nearby", gateway.partition("/")[0], "--for", "90m").splitlines()
         assert lines[0] == "Anyone on this network (eth0) can see and download your public modules."
         assert "(in 1 h 30 min)" in lines[1]
-        capture = started(["ip", "netns", "exec", f"{lan.name}-airport", sys.executable, "-c", CAPTURE])
+        capture = started(stack, ["ip", "netns", "exec", f"{lan.name}-airport", sys.executable, "-c", CAPTURE])
         assert capture.stdout.readline() == "listening\n"
         node.send_signal(signal.SIGSTOP)
         move("far")
         node.send_signal(signal.SIGCONT)
         assert capture.stdout.readline() == "9\n"  # It only looks up the gateway.
-        assert not is_active()
+        assert not laptop.nearby()["active"]
         move("near")
-        wait_until_sync(is_active)
+        wait_until_sync(lambda: laptop.nearby()["active"])
         capture.terminate()
         assert set(capture.stdout) <= {"9\n"}
-        assert p2pmods("nearby", "off") == "Stopped sharing nearby.\n"
+        assert laptop.run("nearby", "off") == "Stopped sharing nearby.\n"
+
+
+@pytest.mark.skipif(shutil.which("setpriv") is None, reason="setpriv is not installed")
+@pytest.mark.parametrize(
+    "addresses",
+    [
+        {"ann": ["fd00:1::7/64", "192.168.1.7/24"], "bob": ["fd00:1::8/64"]},
+        {"ann": ["fe80::7/64"], "bob": ["fe80::8/64"]},
+    ],
+    ids=["one has IPv4", "link-local"],
+)
+def test_laptops_without_privileges_find_each_other_over_ipv6(lan, tmp_path, addresses):
+    lan.ip("switch", "link", "add", "name", "near", "up", "type", "bridge", "mcast_snooping", "0")
+    laptops = []
+    with ExitStack() as stack:
+        for machine, (first, *others) in addresses.items():
+            lan.plug_in(machine, "near", first)
+            for address in others:
+                lan.ip(machine, "address", "add", address, "dev", "eth0")
+            laptop = Laptop(lan, machine, tmp_path / machine, shutil.which("setpriv"), "--bounding-set=-net_raw")
+            laptop.start(stack)
+            laptops.append(laptop)
+        for laptop in laptops:
+            laptop.run("nearby")
+        wait_until_sync(lambda: laptops[0].nearby()["peers"] == 1)

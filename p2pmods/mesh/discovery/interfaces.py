@@ -227,6 +227,12 @@ class Interface:
     kind: InterfaceKind
     addresses: tuple[IPInterface, ...]
     is_used: bool
+    alias: str = field(default="", compare=False)
+
+    @property
+    def label(self) -> str:
+        """The name that the user knows. On Windows, `name` is a GUID."""
+        return self.alias or self.name
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,7 +242,7 @@ class LocalAddresses:
     - `endpoints` go into its signed record.
     - `announced` are the IP addresses that it announces over mDNS.
     - `multicast` has one IP address for each interface in use, on which mDNS runs. An interface whose IPv4 address
-      is only link-local has an IPv6 address too.
+      is only link-local or a placeholder has an IPv6 address too.
     - `preferred` are the IP addresses to put in a URL, best first. They are IPv6 only where IPv4 is not configured.
     - `subnets` and `kinds` describe the interfaces in use.
     - `vpn_addresses` are this machine's VPN addresses, except one that the user chose to listen on.
@@ -318,7 +324,8 @@ def read_interfaces(*, sysfs: Path = _SYSFS) -> tuple[Interface, ...]:
         if kind is InterfaceKind.LAN:
             kind = _FUNCTIONAL_TYPES.get(macos_functional_type(name) or 0, kind)
         addresses = tuple(sorted(map(_ip_interface, adapter.ips), key=lambda ip: (ip.version, ip)))
-        found.append(Interface(name, index, kind, addresses, kind.is_lan))
+        alias = adapter.ips[0].nice_name if adapter.ips else ""
+        found.append(Interface(name, index, kind, addresses, kind.is_lan, alias))
     # Put the interfaces in use first, so that MAX_INTERFACES never cuts them off.
     found.sort(key=lambda interface: (not interface.is_used, interface.index, interface.name))
     return tuple(found[:MAX_INTERFACES])
@@ -329,11 +336,15 @@ def _ip_interface(ip: ifaddr.IP) -> IPInterface:
     return ipaddress.ip_interface(f"{host}/{ip.network_prefix}")
 
 
-def select_addresses(interfaces: Iterable[Interface], listen_host: str, port: int) -> LocalAddresses:
+def select_addresses(
+    interfaces: Iterable[Interface], listen_host: str, port: int, *, is_dual_stack: bool = False
+) -> LocalAddresses:
     """Return the addresses of a node that listens on `listen_host`.
 
     `listen_host` is an IP address, "" for all addresses, or 0.0.0.0 or :: for all addresses of one family. The result
     has loopback addresses only if the node listens on one or there are no others.
+
+    With `is_dual_stack`, mDNS also uses IPv6 where IPv4 is configured. That doubles its traffic.
     """
     interfaces = sorted(interfaces, key=lambda interface: _rank(interface.kind))
     listening = ipaddress.ip_address(listen_host) if listen_host else None
@@ -352,12 +363,15 @@ def select_addresses(interfaces: Iterable[Interface], listen_host: str, port: in
     addresses.sort(key=lambda ip: ip.is_link_local)  # An adapter that got no DHCP lease rarely leads to anyone.
     hosts = [str(ip.ip) for ip in addresses if _can_be_dialed(ip.ip)][:MAX_ENDPOINTS]
     preferred = [ip for _, ips in selected for ip in _preferred(ips)]
+    multicast = [ip for _, ips in selected for ip in _multicast_addresses(ips, is_dual_stack=is_dual_stack)]
+    if listening is None:  # Neighbors that have IPv4 listen only to IPv4, for which a placeholder is a valid source.
+        multicast += _placeholders(interface for interface, _ in selected)
     return LocalAddresses(
         endpoints=tuple(Endpoint(host, port) for host in hosts),
         # Fall back to link-local addresses, which work in mDNS because the receiver knows which link the response
         # came from.
         announced=tuple(hosts or [str(ip.ip) for ip in addresses][:MAX_ENDPOINTS]),
-        multicast=tuple(str(ip.ip) for _, ips in selected for ip in _multicast_addresses(ips)),
+        multicast=tuple(str(ip.ip) for ip in multicast),
         subnets=tuple(dict.fromkeys(ip.network for ip in addresses)),
         kinds=frozenset(interface.kind for interface, ips in selected if ips),
         port=port,
@@ -374,13 +388,14 @@ def read_local_addresses(
 ) -> tuple[LocalAddresses, int]:
     """Return the current addresses and record flags of a node that listens on `listen` (None for all) and `port`.
 
-    With `only_index`, the node uses no other interface.
+    With `only_index`, the node uses no other interface. That is a guest network, where some may have only IPv6.
     """
     interfaces = read_interfaces()
     if only_index is not None:
         interfaces = tuple(interface for interface in interfaces if interface.index == only_index)
     host = listen.host if listen is not None else ""
-    return select_addresses(interfaces, host, port), record_flags(interfaces, mains=on_mains())
+    addresses = select_addresses(interfaces, host, port, is_dual_stack=only_index is not None)
+    return addresses, record_flags(interfaces, mains=on_mains())
 
 
 def _rank(kind: InterfaceKind) -> int:
@@ -408,12 +423,19 @@ def _preferred(ips: list[IPInterface]) -> list[IPInterface]:
     return [ip for ip in ips if _can_be_dialed(ip.ip) and (ip.version == 4 or not has_ipv4)]
 
 
-def _multicast_addresses(ips: list[IPInterface]) -> list[IPInterface]:
+def _multicast_addresses(ips: list[IPInterface], *, is_dual_stack: bool) -> list[IPInterface]:
     """Return one of an interface's addresses for each IP version that its neighbors may be using."""
     first: dict[int, IPInterface] = {}
-    for ip in _preferred(ips) or ips:
+    usable = [ip for ip in ips if _can_be_dialed(ip.ip)] if is_dual_stack else _preferred(ips)
+    for ip in usable or ips:
         first.setdefault(ip.version, ip)
     return list(first.values())
+
+
+def _placeholders(interfaces: Iterable[Interface]) -> list[IPInterface]:
+    """Return the placeholder of each interface that has no other IPv4 address."""
+    each_ipv4 = ([ip for ip in interface.addresses if ip.version == 4] for interface in interfaces)
+    return [ips[0] for ips in each_ipv4 if ips and all(ip.ip in PLACEHOLDERS for ip in ips)]
 
 
 def _can_be_dialed(address: IPAddress) -> bool:

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 MAX_UNWATCHED: Final = 8.0  # seconds without a check, as during sleep, after which the machine may be anywhere
 _RECHECK_WITHOUT_EVENTS: Final = 0.25  # seconds for which a check holds on a system that reports no changes
 _DISCARD_PORT: Final = 9
+_MAX_NAME_SIZE: Final = 16  # IFNAMSIZ of Linux
 _IP_BOUND_IF, _IPV6_BOUND_IF = 25, 125  # macOS
 
 
@@ -60,6 +61,11 @@ class Attachment:
     def has_on_subnet(self, host: str) -> bool:
         address = parse_ip(host)
         return address is not None and any(address in own.network for own in self.interface.addresses)
+
+    def check_restriction(self) -> None:
+        """Raise OSError if sockets cannot be restricted to the interface, which needed root before Linux 5.7."""
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+            _restrict(sock, self.interface)
 
     def resolve_gateways(self) -> None:
         """Make the system look up the gateways' hardware addresses, by sending each an empty datagram."""
@@ -114,7 +120,10 @@ def _read_link_states() -> dict[str, object]:
 
 def _restrict(sock: socket.socket, interface: Interface) -> None:
     if sys.platform == "linux":
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.name.encode())
+        # A link-local IPv6 address has already tied its socket to the interface, and only root may do that again.
+        current = sock.getsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, _MAX_NAME_SIZE).rstrip(b"\0")
+        if current != interface.name.encode():
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.name.encode())
     elif sys.platform == "darwin" and sock.family == socket.AF_INET6:
         sock.setsockopt(socket.IPPROTO_IPV6, _IPV6_BOUND_IF, interface.index)
     elif sys.platform == "darwin":

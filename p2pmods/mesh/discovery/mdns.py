@@ -15,6 +15,7 @@ import sys
 import time
 from collections import deque
 from dataclasses import dataclass
+from ipaddress import IPv4Address
 from typing import TYPE_CHECKING, Any, Final
 
 import structlog
@@ -26,6 +27,7 @@ from p2pmods.base.system import macos
 from p2pmods.base.util.addresses import parse_ip
 from p2pmods.base.util.token_bucket import TokenBucket
 from p2pmods.config.values.values import Address
+from p2pmods.mesh.discovery.interfaces import PLACEHOLDERS
 from p2pmods.protocol.identity.key import public_key_from_id
 from p2pmods.protocol.roles.discovery_effort import DiscoveryEffort
 
@@ -365,7 +367,8 @@ def _socket_groups(local_addresses: LocalAddresses) -> dict[str, list[str]]:
 def _check_senders(instances: Iterable[AsyncZeroconf], local_addresses: LocalAddresses) -> None:
     if not any(instance.zeroconf.engine.senders for instance in instances):
         raise OSError("no network interface supports multicast")
-    ipv4 = [address for address in local_addresses.multicast if ":" not in address]
+    # A placeholder may have no route, which says nothing about IPv6.
+    ipv4 = [host for host in local_addresses.multicast if ":" not in host and IPv4Address(host) not in PLACEHOLDERS]
     if ipv4 and all(map(macos.is_local_network_blocked, ipv4)):  # zeroconf would only log this problem.
         raise OSError(macos.NO_ROUTE)
 

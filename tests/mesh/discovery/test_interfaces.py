@@ -76,7 +76,7 @@ def test_placeholder_of_an_ipv6_only_network_is_never_published() -> None:
     wifi = interface("wlan0", InterfaceKind.WIFI, "192.0.0.2/32", "2001:db8::5/64", "fe80::5/64")
     translator = interface("clat", InterfaceKind.VPN, "192.0.0.1/32")
     local = select_addresses([LO, wifi, translator], "", 4000)
-    assert local.announced == local.multicast == local.preferred == ("2001:db8::5",)
+    assert local.announced == local.preferred == ("2001:db8::5",)
     assert [endpoint.host for endpoint in local.team_endpoints] == ["2001:db8::5"]
     assert select_addresses([LO, wifi], "0.0.0.0", 4000).is_loopback_only
     assert published(interface("eth0", InterfaceKind.WIRED, "192.0.0.8/24")) == ["192.0.0.8"]
@@ -89,7 +89,9 @@ def test_placeholder_of_an_ipv6_only_network_is_never_published() -> None:
         ("fd00::5/64 fd00::6/64 fe80::5/64", "fd00::5 fd00::6", "fd00::5"),
         ("169.254.0.5/16 fd00::5/64", "fd00::5 169.254.0.5", "169.254.0.5 fd00::5"),
         ("169.254.0.5/16 fe80::5/64", "169.254.0.5", "169.254.0.5"),
-        ("192.0.0.2/32 fe80::5/64", "", "fe80::5"),
+        ("192.0.0.2/32 fe80::5/64", "", "fe80::5 192.0.0.2"),
+        ("192.0.0.2/32 fd00::5/64", "fd00::5", "fd00::5 192.0.0.2"),
+        ("10.0.0.5/24 192.0.0.2/32", "10.0.0.5", "10.0.0.5"),
     ],
 )
 def test_ipv6_is_used_where_ipv4_is_not_configured(addresses: str, preferred: str, multicast: str) -> None:

@@ -145,6 +145,17 @@ def test_machine_that_moves_to_an_ipv6_only_network_is_found(lan: Lan, leftover:
     assert "192.0.0.2" not in read_until(bob, "heard", EVE, "2001:db8::3")
 
 
+def test_machine_with_a_placeholder_and_one_with_both_families_find_each_other(lan: Lan) -> None:
+    lan.run("ann", "ip", "address", "add", "2001:db8::1/64", "dev", "eth0", "nodad")
+    lan.run("ann", "ip", "route", "add", "default", "via", "10.77.0.254")  # for the reverse path filter
+    lan.run("bob", "ip", "address", "add", "2001:db8::2/64", "dev", "eth0", "nodad")
+    lan.run("bob", "ip", "address", "add", "192.0.0.2/32", "dev", "eth0")
+    lan.run("bob", "ip", "address", "del", "10.77.0.2/24", "dev", "eth0")
+    ann, bob = lan.start("ann", ANN), lan.start("bob", BOB)
+    assert "192.0.0.2" not in read_until(ann, "heard", BOB, "2001:db8::2")
+    assert "2001:db8::1" in read_until(bob, "heard", ANN)
+
+
 def test_machine_connected_later_is_found(lan: Lan) -> None:
     lan.run("bob", "ip", "link", "delete", "eth0")
     ann, bob = lan.start("ann", ANN), lan.start("bob", BOB)

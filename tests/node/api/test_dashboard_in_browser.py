@@ -10,6 +10,7 @@ from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
+import ifaddr
 import pytest
 import trio
 from selenium import webdriver
@@ -23,6 +24,7 @@ from p2pmods.builds.sessions.session_stats import SessionStats
 from p2pmods.features.build_cache.service import BuildCache
 from p2pmods.go.gomod.info import Info, format_info
 from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.mesh.discovery import network_watch
 from p2pmods.mesh.team.report import TeamView
 from p2pmods.node.control import git_hosts
 from p2pmods.node.control.mesh_commands import MeshCommands
@@ -30,6 +32,8 @@ from p2pmods.store.trust.evidence import Source, SourceKind
 from tests import go_commands
 from tests.builds.projects.samples import QUICK, add_project, session_request, wait_summary, write_files
 from tests.mesh.private_swarms import OFFICE
+from tests.node.test_nearby import laptop
+from tests.node.test_nearby import start as start_nearby
 from tests.privacy import FixedPrivacy
 from tests.sources.upstream.vcs.failing_hosts import LoginHost
 from tests.sources.upstream.vcs.metered_host import LIB, MeteredHost
@@ -145,6 +149,21 @@ async def test_a_link_opens_one_tab_and_no_other(world: World, page: Page) -> No
             page.driver.switch_to.window(page.driver.window_handles[-1])
 
         await in_thread(steal)
+
+
+@pytest.mark.long
+async def test_dashboard_shows_sharing_nearby(world: World, page: Page, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(network_watch, "ifaddr", ifaddr)
+    async with laptop(world, "organizer") as organizer, laptop(world) as node:
+        await start_nearby(node, address=organizer.peer)
+        await open_page(page, node)
+        await in_thread(page.wait_text, "1 peer nearby", "#swarms")
+        assert re.search(
+            r"Anyone on this network \(\w+\) can see.*Ends at .*\d:\d\d", page.text("#swarms"), re.DOTALL
+        )
+        await node.control("DELETE", "nearby")
+        await in_thread(page.wait, lambda: "Nearby" not in page.text("#swarms"))
+        assert page.problems() == []
 
 
 async def test_dashboard_shows_transfers_between_peers(world: World, page: Page) -> None:
