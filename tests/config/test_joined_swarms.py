@@ -109,6 +109,45 @@ def test_invite_is_parsed_as_people_paste_it(pasted: str) -> None:
     assert parse_invite(pasted) == OFFICE
 
 
+@pytest.mark.parametrize(
+    "message",
+    [
+        "Here is our invite: {} - see you at 10:30!",
+        "Invite:{}.Thanks",
+        "Run `p2pmods join {}`, then tell me.",
+        'She wrote "run p2pmods join {} --yes and you are in".',
+        "use {} a second time if it fails",
+        "Hi,\r\n\r\n> our invite({})\r\nAda",
+        "p2pmods join {0}\nor, in CI, P2PMODS_SWARM={0}",
+        "{} (the binary at https://corp.example:8443/p2pmods has sha256:" + "5a" * 32 + ")",
+    ],
+)
+@pytest.mark.parametrize("invite", [INVITE, f"my-office:{OFFICE.secret.hex()}"])
+def test_invite_is_found_in_a_sentence(message: str, invite: str) -> None:
+    assert parse_invite(message.format(invite)) == parse_invite(invite)
+
+
+def test_wrapped_invite_is_found_in_a_sentence() -> None:
+    swarm = PrivateSwarm("my-office", bytes(32))
+    invite = format_invite(swarm)
+    assert parse_invite(f"> Please use my-\n> {invite[3:40]}\n> {invite[40:]} before noon") == swarm
+
+
+@pytest.mark.parametrize("message", ["{} {}", "p2pmods join {}\np2pmods join {}", "Not `{}`, but `{}`."])
+@pytest.mark.parametrize("other", [format_invite(PrivateSwarm("office", b"x" * 32)), f"lab:{'5a' * 32}"])
+def test_two_different_invites_are_refused(message: str, other: str) -> None:
+    with pytest.raises(UserError, match="2 different invites") as refusal:
+        parse_invite(message.format(INVITE, other))
+    assert is_one_error(str(refusal.value))
+    assert not any(invite[-20:] in str(refusal.value) for invite in (INVITE, other))
+
+
+@pytest.mark.parametrize("text", [f"Use {INVITE[:-8]} to join.", "a:" * 3000, "a:" + "a " * 2999, "a-" * 3000])
+def test_a_sentence_without_a_complete_invite_is_rejected(text: str) -> None:
+    with pytest.raises(UserError, match="invalid invite"):
+        parse_invite(text)
+
+
 def test_a_swarm_named_join_can_be_joined() -> None:
     swarm = PrivateSwarm("join", bytes(32))
     assert parse_invite(f"p2pmods swarm join {format_invite(swarm)}") == swarm

@@ -21,6 +21,7 @@ import secrets
 import unicodedata
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from p2pmods.base.errors import UserError
@@ -45,7 +46,7 @@ from p2pmods.config.values.values import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
     from pathlib import Path
 
     from p2pmods.go.gomod.patterns import Patterns
@@ -71,6 +72,11 @@ _ADDRESS_SIZES: Final = (6, 18)  # bytes in an IPv4 and an IPv6 address, includi
 _COMMAND_PREFIX: Final = re.compile(r".*\b(?:swarm|p2pmods(?:\.exe)?)\s+join\s+", re.DOTALL)
 # Characters that pasting adds: spaces, quotes, email quoting, emphasis and final punctuation.
 _PASTE_NOISE: Final = re.compile(r"""[\s"'`<>*_]|[.,;!?]+$""")
+# A team's name, and the words after its colon. The last of them may be the name in the next invite.
+_POSSIBLE_INVITE: Final = re.compile(r"""([a-z0-9][a-z0-9-]{0,62}):(?=([a-z0-9\s"'`<>*_]+))""")
+_HEX_SECRET: Final = re.compile(r"[0-9a-f]{64}(?![a-z0-9])")
+_WRAPPED_HYPHEN: Final = re.compile(r"(?<=[a-z0-9])-\r?\n[> ]*")  # A line may break at a hyphen in a team's name.
+_MAX_INVITE_PIECES: Final = 128  # lines that an invite within a message may be split into
 # Unicode categories of zero-width characters, quotation marks and brackets.
 _IGNORED_CATEGORIES: Final = ("Cf", "Pi", "Pf", "Ps", "Pe")
 INVALID_INVITE_MESSAGE: Final = (
@@ -215,12 +221,37 @@ def format_invite(swarm: PrivateSwarm) -> str:
 
 
 def parse_invite(pasted: str) -> PrivateSwarm:
-    """Parse a pasted invite, which may be in quotes or brackets, split over lines, or part of the whole command.
+    """Parse the one invite in a pasted message. `NAME:SECRET` is also accepted. Raises UserError."""
+    _check_length(pasted)
+    invites = list(dict.fromkeys(_invites_in(pasted)))
+    if len(invites) > 1:
+        raise UserError(
+            f"cannot join: the text has {len(invites)} different invites",
+            hint="paste only the invite that you want to use",
+        )
+    return _parse_lone_invite(invites[0] if invites else pasted)
 
-    `NAME:SECRET`, as in the `swarm` setting, is also accepted. Raises UserError.
-    """
+
+def _invites_in(message: str) -> Iterator[str]:
+    """Yield each complete invite. One may be split over lines, so only its checksum shows where it ends."""
+    visible = "".join(c for c in message if unicodedata.category(c) != "Cf")
+    spaced = "".join(" " if unicodedata.category(c) in _IGNORED_CATEGORIES else c for c in visible)
+    for name, rest in _POSSIBLE_INVITE.findall(_WRAPPED_HYPHEN.sub("-", spaced.lower())):
+        words = _PASTE_NOISE.sub(" ", rest).split()[:_MAX_INVITE_PIECES]
+        if name != "sha256" and (secret := _HEX_SECRET.match(rest)):  # A digest has the same form.
+            yield f"{name}:{secret[0]}"
+        elif code := next((code for code in accumulate(words) if _checked_body(name, code)), None):
+            yield f"{name}:{code}"
+
+
+def _check_length(pasted: str) -> None:
     if len(pasted) > MAX_INVITE_LENGTH:
         raise UserError(INVALID_INVITE_MESSAGE)
+
+
+def _parse_lone_invite(pasted: str) -> PrivateSwarm:
+    """Parse an invite that may be in quotes or brackets, split over lines, or part of the whole command."""
+    _check_length(pasted)
     visible = "".join(c for c in pasted if unicodedata.category(c) not in _IGNORED_CATEGORIES)
     text = _PASTE_NOISE.sub("", _COMMAND_PREFIX.sub("", visible).strip()).lower()
     name, _, code = text.partition(":")
@@ -240,17 +271,26 @@ def parse_swarm_setting(raw: object) -> SwarmSetting:
     if re.fullmatch(r"[^:]*(:[0-9a-fA-F]*)?", text):
         return parse_swarm(text)
     try:
-        team = parse_invite(text)
+        team = _parse_lone_invite(text)
     except UserError as error:
         raise ValueError(str(error)) from error
     return SwarmSetting(team.name, team.secret, team.peers, team.patterns, team.team_id, team.ticket)
 
 
-def _decode_invite(name: str, code: str) -> PrivateSwarm:
+def _checked_body(name: str, code: str) -> bytes:
+    """Return what follows the checksum in `code`, or nothing if the invite is damaged."""
     try:
         data = base64.b32decode(code.upper() + "=" * (-len(code) % 8))
         body = data[_CHECKSUM_SIZE:]
-        if not body or data[:_CHECKSUM_SIZE] != _checksum(name, body):
+        return body if data[:_CHECKSUM_SIZE] == _checksum(name, body) else b""
+    except ValueError:
+        return b""
+
+
+def _decode_invite(name: str, code: str) -> PrivateSwarm:
+    try:
+        body = _checked_body(name, code)
+        if not body:
             raise UserError(INVALID_INVITE_MESSAGE)
         if body[0] not in (_FORMAT, _FORMAT_WITH_PATTERNS, _FORMAT_WITH_TICKET):
             raise UserError("cannot read the invite: it is from a newer version of p2pmods\nhint: upgrade p2pmods")
