@@ -166,7 +166,10 @@ def test_print_lists_every_edit_in_order(go: FakeGoEnvFile) -> None:
 def test_uninstall_removes_the_node_despite_a_damaged_file(go: FakeGoEnvFile, name: str) -> None:
     go.join_as_init_does(OFFICE)
     (go.data / name).write_bytes(b"\xff{")
-    assert ("was damaged" in go.run("uninstall", "--yes")) == (name == "setup.json")
+    output = go.run("uninstall", "--yes")
+    assert ("was damaged" in output) == (name == "setup.json")
+    assert go.values["GOPRIVATE"] == str(OFFICE.patterns)
+    assert f"still has {OFFICE.patterns}," in output
     assert (go.data.exists(), "GONOPROXY" in go.values) == (False, False)
     assert go.values.get("GOPROXY") == (None if name == "setup.json" else PROXY)
 

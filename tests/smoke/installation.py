@@ -13,7 +13,7 @@ from p2pmods.base.errors import UserError
 from p2pmods.base.system.programs import invocation
 from p2pmods.cli.installer.service.managers import NAME, run_checked, service_manager
 from p2pmods.config.settings.sources import default_data, user_config_file
-from p2pmods.go.gocmd.settings import env_file
+from p2pmods.go.gocmd.settings import env_file, parse_env_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -46,10 +46,15 @@ def read_go_settings() -> bytes | None:
         return None
 
 
-def has_same_go_settings(before: bytes | None) -> bool:
-    """Compare the lines without their order, which `go env -w` changes."""
-    now = read_go_settings() or b""
-    return set(now.splitlines()) == set((before or b"").splitlines())
+def has_same_go_settings(before: bytes | None, kept: str = "") -> bool:
+    """Compare the settings without their order, which `go env -w` changes, and without the private pattern `kept`."""
+
+    def items(text: bytes | None) -> set[tuple[str, int, str]]:
+        values = parse_env_file(text or b"")
+        listed = ((name, *item) for name, value in values.items() for item in enumerate(value.split(",")))
+        return {item for item in listed if item[-1] not in ("", kept)}
+
+    return items(read_go_settings()) == items(before)
 
 
 def restore_go_settings(before: bytes | None) -> None:

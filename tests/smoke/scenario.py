@@ -254,8 +254,11 @@ class Office:
         _uninstall(self._founder)
         if signs := signs_of_installation():
             raise SmokeFailure(f"`p2pmods uninstall` was incomplete: {'; '.join(signs)}")
-        if not has_same_go_settings(self.go_settings):
+        if not has_same_go_settings(self.go_settings, kept=GIT_HOST):
             raise SmokeFailure("`p2pmods uninstall` did not restore Go's settings")
+        if GIT_HOST.encode() not in (read_go_settings() or b""):
+            raise SmokeFailure("`p2pmods uninstall` did not keep the team's GOPRIVATE")
+        restore_go_settings(self.go_settings)  # The team was only a test.
 
     def clean_up(self) -> None:
         _print_log()

@@ -45,7 +45,7 @@ class Goal(Enum):
     FOLLOW_TEAMS = auto()  # `swarm`: GOPROXY changes only if no team needs strict mode anymore
     OFF = auto()  # `off`: the node is unused and stopped, but the teams' paths stay private
     UNDONE = auto()  # `setup --undo`: only the patterns that were added before the setup stay
-    REMOVED = auto()  # `uninstall`: only the user's own settings stay
+    REMOVED = auto()  # `uninstall`: like OFF, but nothing is recorded for `on`
 
     @property
     def adds_node(self) -> bool:
@@ -214,8 +214,8 @@ def _without_setup(machine: Machine, goal: Goal) -> Wanted:
     state = machine.go
     record = state.record
     goproxy = goproxy_without_node(state, machine.config)
-    if goal is not Goal.OFF:
-        return Wanted(goproxy, None, kept=Patterns(record.team_patterns if record and goal is Goal.UNDONE else ""))
+    if goal is Goal.UNDONE:
+        return Wanted(goproxy, None, kept=Patterns(record.team_patterns if record else ""))
     private = NO_PATTERNS
     with suppress(UserError):  # If the list of teams is damaged, the patterns that were added earlier still stay.
         private = machine.teams.private_patterns()

@@ -16,7 +16,7 @@ from p2pmods.cli.commands.machine.setup import setup_warnings
 from p2pmods.cli.commands.teams.team_plan import current_teams, setup_advice
 from p2pmods.cli.installer.apply import apply
 from p2pmods.cli.installer.go.editor import AWAITS_EDITS, read_state
-from p2pmods.cli.installer.go.goprivate import override_warnings
+from p2pmods.cli.installer.go.goprivate import kept_private_rows, override_warnings
 from p2pmods.cli.installer.go.goproxy import overriding_variable, redacted_value, require_effect
 from p2pmods.cli.installer.hint_removal import remove_all_hints
 from p2pmods.cli.installer.plan import Difference, is_in_go_settings, observe, plan_go, plan_on
@@ -76,7 +76,7 @@ def _go_rows(machine: Machine, change: Change) -> list[tuple[str, str]]:
         warn(f"this shell's GOPROXY={variable} still lists the node\nhint: unset it")
     print_messages(override_warnings(private, os.environ))
     rows = [("GOPROXY", redacted_value(read_state(data, os.environ).goproxy, config))]
-    return [*rows, ("GOPRIVATE", f"still has {private}, so that these paths stay private")] if private else rows
+    return [*rows, *kept_private_rows(private, change)]
 
 
 @yes_option

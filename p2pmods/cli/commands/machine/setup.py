@@ -20,6 +20,7 @@ from p2pmods.cli.installer.go.editor import Change, Stage, read_state
 from p2pmods.cli.installer.go.goprivate import (
     describe_private_edits,
     is_strict,
+    kept_private_rows,
     node_route_obstacle,
     override_warnings,
     shared_via_git,
@@ -42,7 +43,7 @@ from p2pmods.cli.installer.service.activation import held_address, start_hint
 from p2pmods.cli.installer.service.lingering import planned_step
 from p2pmods.cli.installer.service.settings import settings_for
 from p2pmods.cli.installer.store_python import redirected_data_problems
-from p2pmods.cli.installer.wanted import Goal
+from p2pmods.cli.installer.wanted import Goal, derive
 from p2pmods.cli.options import Flags, json_option, with_settings
 from p2pmods.cli.terminal.output import echo, echo_command, echo_json, print_messages, print_rows, table
 from p2pmods.config.state.setup_record import FILE_NAME, PrivateVia, SetupRecord, read_setup_record
@@ -193,7 +194,7 @@ def sharing_lines(config: Config) -> list[str]:
 
 
 def undo(flags: Mapping[str, object], goal: Goal = Goal.UNDONE) -> None:
-    """Remove the node from GOPROXY, and the teams' private paths from GOPRIVATE, GONOPROXY and GONOSUMDB."""
+    """Remove the node from GOPROXY. Only `setup --undo` also removes the teams' paths from Go's private lists."""
     config = load_settings(flags, show_notices=False)
     machine = Machine(config)
     change = plan_go(machine, goal)
@@ -205,7 +206,8 @@ def undo(flags: Mapping[str, object], goal: Goal = Goal.UNDONE) -> None:
     outcome = apply(Difference(machine, goal, change))
     print_messages(outcome.messages)
     _require_edited(change)
-    print_rows([("GOPROXY", redacted_value(read_state(config.data, os.environ).goproxy, config))])
+    kept = kept_private_rows(derive(machine, goal).private, change) if goal is Goal.REMOVED else []
+    print_rows([("GOPROXY", redacted_value(read_state(config.data, os.environ).goproxy, config)), *kept])
     print_messages(describe_private_edits(change))
     if machine.go.damage is not None:
         echo(f"warning: {FILE_NAME} was damaged, so your GOPROXY from before the setup is unknown")

@@ -70,8 +70,9 @@ class _Part:
 @yes_option
 @data_option
 def uninstall(data: Path | None, *, skip_confirmation: bool) -> int:
-    """Lists what it will remove and asks for confirmation. It then restores your Go settings, stops the node, deletes
-    the data directory and config.toml, and prints the command that removes the program itself.
+    """Lists what it will remove and asks for confirmation. It then restores your GOPROXY, stops the node, deletes
+    the data directory and config.toml, and prints the command that removes the program itself. Your team's private
+    module paths stay in GOPRIVATE, so that `go` does not send them to public servers.
 
     Examples:
       p2pmods uninstall
@@ -154,7 +155,7 @@ def _go_setting_parts(directories: Iterable[Path]) -> Iterator[_Part]:
             undo = partial(setup_command.undo, {"data": str(directory)}, Goal.REMOVED)
             record = _printable_path(directory / SETUP_RECORD_FILE)
             manual_fix = f"check `go env`; {record} is kept and may contain your old GOPROXY"
-            text = "p2pmods's changes to GOPROXY and GOPRIVATE"
+            text = "p2pmods's changes to GOPROXY; private module paths stay in GOPRIVATE"
             yield _Part("Go settings", text, undo, manual_fix, "restore your Go settings")
 
 

@@ -15,7 +15,7 @@ from p2pmods.config.values.pattern_normalization import (
     is_via_node,
 )
 from p2pmods.config.values.private_lists import GO_NAMES
-from p2pmods.config.values.team_patterns import subtract_patterns
+from p2pmods.config.values.team_patterns import join_patterns, subtract_patterns
 from p2pmods.go.gocmd.settings import GoSettings
 from p2pmods.go.gomod.patterns import Patterns
 from p2pmods.node.control.verdict import via_git
@@ -55,6 +55,17 @@ def describe_private_edits(change: Change) -> Iterator[str]:
             yield f"{ran} so that `go` does not send these paths to public servers."
         else:
             yield f"{ran} to remove the team's private patterns."
+
+
+def kept_private_rows(private: Patterns, change: Change) -> list[tuple[str, str]]:
+    """Return the row that says which paths `off` and `uninstall` leave in GOPRIVATE, if there are any.
+
+    `private` has the teams' patterns, and is empty if the list of teams is damaged.
+    """
+    listed = change.file.get("GOPRIVATE", "").split(",")
+    added = Patterns(",".join(item for item in change.added["GOPRIVATE"] if item in listed))
+    kept = join_patterns(private, added)
+    return [("GOPRIVATE", f"still has {kept}, so that these paths stay private")] if kept else []
 
 
 def override_warnings(patterns: Patterns, environ: Mapping[str, str]) -> Iterator[str]:

@@ -128,7 +128,7 @@ async def test_an_extended_gonoproxy_keeps_an_exported_goprivate(ann: Machine) -
     await ann.set_up(*TEAM)
     await ann.go_env("-w", "GONOPROXY=p2pmods,extra.example")
     await ann.set_up("uninstall", GOPRIVATE="shell.example")
-    assert read_env_file(ann.goenv)["GONOPROXY"] == "shell.example,extra.example"
+    assert read_env_file(ann.goenv)["GONOPROXY"] == f"{await ann.go_env('GOPRIVATE')},shell.example,extra.example"
 
 
 async def test_team_setup_repeats_a_setup_without_a_team_but_never_opens_a_new_machine(ann: Machine) -> None:

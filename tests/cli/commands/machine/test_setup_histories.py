@@ -16,7 +16,7 @@ from p2pmods.cli.installer.go.editor import read_env_file
 from p2pmods.cli.installer.rollback import Rollback
 from p2pmods.cli.installer.service import lifecycle
 from p2pmods.config.state import off_record, setup_record
-from p2pmods.config.state.joined_swarms import PrivateSwarm, format_invite
+from p2pmods.config.state.joined_swarms import PrivateSwarm, format_invite, read_joined_swarms
 from p2pmods.go.gomod.patterns import Patterns
 from tests.cli.commands.machines import succeeds
 from tests.seeds import seeds
@@ -105,6 +105,12 @@ async def settings(user: Machine, file: Path) -> dict[str, str]:
     return json.loads(await user.go_env("-json", *NAMES, GOENV=str(file)))
 
 
+def without_team(values: dict[str, str]) -> dict[str, str]:
+    """Return Go's settings without the team's pattern, which `uninstall` keeps."""
+    rest = {name: ",".join(item for item in text.split(",") if item != PRIVATE) for name, text in values.items()}
+    return {name: text for name, text in rest.items() if text}
+
+
 async def extend_goproxy(user: Machine, own_file: Path, template: str) -> None:
     print("GOPROXY", template)
     for file in (user.goenv, own_file):
@@ -168,9 +174,12 @@ async def test_on_leaves_nothing_to_repair_and_uninstall_leaves_the_users_settin
             is_killed = chance.random() < 0.7
             print(command, writes, is_killed)
             await run_interrupted(ann, command, writes, is_killed=is_killed)
+    is_member = "office" in read_joined_swarms(ann.data)
     await ann.set_up("uninstall")
-    assert await settings(ann, ann.goenv) == await settings(ann, own_file)
-    assert read_env_file(ann.goenv) == read_env_file(own_file)
+    go = await settings(ann, ann.goenv)
+    assert not is_member or (PRIVATE in go["GOPRIVATE"] and PRIVATE in go["GONOSUMDB"])
+    assert without_team(go) == without_team(await settings(ann, own_file))
+    assert without_team(read_env_file(ann.goenv)) == read_env_file(own_file)
     assert list(ann.files()) == [str(ann.goenv)]
 
 
@@ -206,7 +215,8 @@ async def test_the_last_chosen_route_applies_whatever_came_between(machine: Any,
         await check(route)
         assert await ann.repairs() == []
     await ann.set_up("uninstall")
-    assert read_env_file(ann.goenv) == own
+    private = ",".join(dict.fromkeys([*own_patterns, PRIVATE]))
+    assert read_env_file(ann.goenv) == {**own, "GOPRIVATE": private}
 
 
 @pytest.mark.usefixtures("impatient")
@@ -228,7 +238,8 @@ async def test_a_machine_that_started_alone_has_a_peer_port_only_while_in_a_team
         assert ([swarm["name"] for swarm in status["swarms"]], bool(status["peer"])) == (teams, bool(teams))
         assert (await ann.go_env("GOPROXY")).startswith(ann.node().api)
     await ann.set_up("uninstall")
-    assert (read_env_file(ann.goenv), list(ann.files())) == (own, [str(ann.goenv)])
+    kept = {"GOPRIVATE": PRIVATE} if teams else {}
+    assert (read_env_file(ann.goenv), list(ann.files())) == (own | kept, [str(ann.goenv)])
 
 
 @pytest.mark.usefixtures("impatient")

@@ -75,7 +75,10 @@ async def test_uninstall_leaves_nothing_behind(
     assert "hint: remove the program itself" in done.out.splitlines()[-1]
     assert "hunter2" not in done.out
     assert files_below(home) == set()
-    assert sorted(Path(env["GOENV"]).read_text().split()) == sorted(before.split())
+    kept = before.replace("mine.example", "mine.example,git.corp.example")
+    assert sorted(Path(env["GOENV"]).read_text().split()) == sorted(kept.split())
+    assert "still has git.corp.example, so that these paths stay private" in done.out
+    assert "warning" not in done.out
     again = await sandbox.p2pmods("uninstall", **env)
     assert (again.status, again.out.startswith("Found no ")) == (0, True)
 
