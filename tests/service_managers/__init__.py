@@ -10,9 +10,9 @@ SYSTEMCTL = """#!{python}
 import shlex, subprocess, sys
 if "restart" in sys.argv:
     with open({unit!r}) as unit:
-        [command] = [line for line in unit if line.startswith("ExecStart=:")]
+        [command] = [line for line in unit if line.startswith("ExecStart=")]
     quiet = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
-    subprocess.Popen(shlex.split(command.removeprefix("ExecStart=:")), **quiet, start_new_session=True)
+    subprocess.Popen(shlex.split(command.removeprefix("ExecStart=").lstrip(":")), **quiet, start_new_session=True)
 if "show" in sys.argv:
     print("MainPID=17\\nRestart=always")
 """
@@ -32,7 +32,7 @@ def fake_launchctl(programs: Path) -> Path:
 
 
 def fake_schtasks(programs: Path) -> Path:
-    """Put a `schtasks` that runs one task into `programs`, and return its path."""
+    """Put a `schtasks` that runs tasks into `programs`, and return its path."""
     return _install(programs / "schtasks")
 
 

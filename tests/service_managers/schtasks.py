@@ -1,33 +1,49 @@
-"""A stand-in for schtasks.exe. It keeps one task beside itself, and leaves it to p2pmods to end the process."""
+"""A stand-in for schtasks.exe. It keeps its tasks beside itself, and leaves it to p2pmods to end the process.
+
+Like an administrator, it may change every task, except that it cannot delete one with a file NAME.locked. It lists
+each change in the file `changes`, and starts no program if the file `idle` exists.
+"""
 
 import subprocess
 import sys
 from pathlib import Path
 from xml.etree import ElementTree
 
-TASK = Path(__file__).with_name("task.xml")
+TASKS = Path(__file__).parent
 
 
-def start() -> None:
-    task = ElementTree.parse(TASK)
+def start(file: Path) -> None:
+    task = ElementTree.parse(file)
     program = task.findtext(".//{*}Command")
     arguments = task.findtext(".//{*}Arguments")
     streams = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
-    subprocess.Popen(f'"{program}" {arguments}', cwd=TASK.anchor, **streams)
+    subprocess.Popen(f'"{program}" {arguments}', cwd=TASKS.anchor, **streams)
 
 
 def main(arguments: list[str]) -> int:
+    if "/TN" not in arguments:
+        for file in TASKS.glob("*.xml"):
+            print(f'"\\{file.stem}"')
+        return 0
+    name = arguments[arguments.index("/TN") + 1]
+    file = TASKS / f"{name}.xml"
+    if arguments[0] != "/Query":
+        with (TASKS / "changes").open("a") as changes:
+            print(arguments[0], name, file=changes)
     match arguments:
-        case ["/Query", "/FO", *_]:
-            print('"\\p2pmods"' if TASK.exists() else "")
-        case ["/Create", *_, "/XML", file]:
-            TASK.write_bytes(Path(file).read_bytes())
-        case _ if not TASK.exists():
+        case ["/Create", *_, "/XML", source]:
+            file.write_bytes(Path(source).read_bytes())
+        case _ if not file.exists():
             return 1
-        case ["/Run", *_]:
-            start()
+        case ["/Query", *_, "/XML"]:
+            sys.stdout.buffer.write(file.read_bytes())
+        case ["/Run", *_] if not (TASKS / "idle").exists():
+            start(file)
+        case ["/Delete", *_] if file.with_suffix(".locked").exists():
+            print("ERROR: Access is denied.", file=sys.stderr)
+            return 1
         case ["/Delete", *_]:
-            TASK.unlink()
+            file.unlink()
     return 0
 
 

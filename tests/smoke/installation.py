@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.errors import UserError
 from p2pmods.base.system.programs import invocation
+from p2pmods.base.system.windows import user_sid
 from p2pmods.cli.installer.service.managers import NAME, run_checked, service_manager
 from p2pmods.config.settings.sources import default_data, user_config_file
 from p2pmods.go.gocmd.settings import env_file, parse_env_file
@@ -97,7 +98,8 @@ def _signs_in_service_manager() -> Iterator[str]:
 
 def _has_service() -> bool:
     if sys.platform == "win32":  # A query by name fails in the same way for a missing task and an unreadable one.
-        return f'"\\{NAME}"' in run_checked("schtasks", "/Query", "/FO", "CSV", "/NH").lower()
+        tasks = run_checked("schtasks", "/Query", "/FO", "CSV", "/NH").lower()
+        return any(f'"\\{name}"' in tasks for name in (NAME, f"{NAME}-{user_sid().lower()}"))
     if sys.platform == "darwin":
         command = invocation(["launchctl", "print", f"gui/{os.getuid()}/{NAME}"], os.environ)
         done = subprocess.run(command, capture_output=True, timeout=60, check=False)

@@ -1,4 +1,4 @@
-r"""Peculiarities of Windows: junctions, the numbers of socket errors, and the Microsoft Store's Python.
+r"""Peculiarities of Windows: junctions, SIDs, the numbers of socket errors, and the Microsoft Store's Python.
 
 Whatever that Python creates in AppData goes to a private copy under `Local\Packages`. Other programs, including `go`
 and other versions of Python, do not see the copy, and Windows deletes it along with that Python. See
@@ -15,6 +15,9 @@ from pathlib import Path, PureWindowsPath
 from typing import Final
 
 _STORE_PACKAGES: Final = "PythonSoftwareFoundation.Python.3.*"
+_CURRENT_PROCESS_TOKEN: Final = -4  # the pseudo-handle of GetCurrentProcessToken
+_TOKEN_USER: Final = 1  # in TOKEN_INFORMATION_CLASS
+_TOKEN_USER_WORDS: Final = 32  # pointers; more than TOKEN_USER and the longest SID need
 _WINSOCK_MESSAGES: Final[dict[int | None, str]] = {
     10013: "permission denied",
     10050: "network is down",
@@ -47,6 +50,26 @@ def redirected_copies(usual: Path) -> list[Path]:
     with suppress(OSError):
         return sorted(usual.parent.glob(f"Packages/{_STORE_PACKAGES}/LocalCache/Local/{usual.name}"))
     return []
+
+
+def user_sid() -> str:
+    """Return this user's security identifier, which survives renaming the account or the machine. Raises OSError."""
+    if sys.platform != "win32":
+        raise OSError("only Windows has security identifiers")
+    import ctypes
+    from ctypes import wintypes
+
+    security = ctypes.WinDLL("advapi32", use_last_error=True)
+    token, size = wintypes.HANDLE(_CURRENT_PROCESS_TOKEN), wintypes.DWORD()
+    user = (wintypes.LPVOID * _TOKEN_USER_WORDS)()  # It begins with a pointer to the SID.
+    if not security.GetTokenInformation(token, _TOKEN_USER, user, ctypes.sizeof(user), ctypes.byref(size)):
+        raise ctypes.WinError(ctypes.get_last_error())
+    text = wintypes.LPWSTR()
+    if not security.ConvertSidToStringSidW(wintypes.LPVOID(user[0]), ctypes.byref(text)):
+        raise ctypes.WinError(ctypes.get_last_error())
+    sid = str(text.value)
+    ctypes.WinDLL("kernel32").LocalFree(text)
+    return sid
 
 
 def is_junction(path: Path | str) -> bool:

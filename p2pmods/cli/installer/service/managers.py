@@ -27,13 +27,15 @@ from p2pmods.base.system.files import write_atomic
 from p2pmods.base.system.inspection import Inspection
 from p2pmods.base.system.onefile import p2pmods_arguments, standalone_binary
 from p2pmods.base.system.programs import invocation, look_path, windows_program
+from p2pmods.base.system.windows import user_sid
 from p2pmods.cli.installer.service import restarter
+from p2pmods.cli.installer.service.exported_task import ExportedTask, parse_exported_task
 from p2pmods.cli.installer.service.log_file import LOG_FILE, BoundedLog
 from p2pmods.cli.installer.service.settings import find_restarter, saved_settings, settings_file, start_record
 from p2pmods.config.state.data_directory import make_data_directory
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
     from p2pmods.cli.installer.service.settings import ServiceSettings
     from p2pmods.config.values.values import Address
@@ -220,7 +222,9 @@ class Systemd(ServiceManager):
         _run("systemctl", "--user", "stop", NAME)
 
     def is_outdated(self) -> bool:
-        old = systemd_unit([sys.executable, *node_arguments()]).replace(_START_LIMIT, "")
+        command = [sys.executable, *node_arguments()]
+        old = systemd_unit(command).replace(_START_LIMIT, "")
+        old = old.replace(_exec_start(command), f":{' '.join(map(_quoted, command))}")
         return self._unit.read_text("utf-8", "replace") == old.replace("RestartSec=1\n", "RestartSec=10\n")
 
     def remove(self) -> None:
@@ -282,7 +286,7 @@ def systemd_unit(command: Sequence[str], *, has_socket: bool = False) -> str:
 Description={DESCRIPTION}
 {dependencies if has_socket else ""}{_START_LIMIT}
 [Service]
-ExecStart=:{" ".join(map(_quoted, command))}
+ExecStart={_exec_start(command)}
 Restart=on-failure
 RestartSec={"100ms" if has_socket else 1}
 
@@ -310,8 +314,18 @@ WantedBy=sockets.target
 """
 
 
+def _exec_start(command: Sequence[str]) -> str:
+    """Return the value of ExecStart that runs `command` literally. RHEL 8 has systemd 239, without the `:` prefix.
+
+    systemd expands `$` in every argument, including argv[0], but not in the path that it executes. Python finds its
+    virtual environment through argv[0], so a path with `$` needs the `@` prefix, which sets the two separately.
+    """
+    arguments = " ".join(_quoted(word.replace("$", "$$")) for word in command)
+    return f"@{_quoted(command[0])} {arguments}" if "$" in command[0] else arguments
+
+
 def _quoted(word: str) -> str:
-    """Quote one word of an ExecStart line. `$` needs no escape, because the colon before the command disables it."""
+    """Quote one word of an ExecStart line. This does not escape `$`."""
     return f'"{"".join(map(_escaped, word))}"'
 
 
@@ -446,33 +460,71 @@ class TaskScheduler(ServiceManager):
     """A Windows task that runs at logon. It needs no administrator as long as its trigger names this user.
 
     Task Scheduler does not restart a program that exits with an error, so the task runs a restarter.
+
+    All users share one set of task names, so this one ends in the user's SID. Earlier releases used NAME for
+    everybody. That former task is touched only if it runs as this user.
     """
+
+    def __init__(self) -> None:
+        self._name = f"{NAME}-{user_sid()}"
 
     def is_available(self) -> bool:
         return look_path("schtasks", os.environ) is not None
 
     def installed(self) -> str | None:
-        return f"the task {NAME}" if _run("schtasks", "/Query", "/TN", NAME).returncode == 0 else None
+        return next((f"the task {name}" for name in self._own_tasks()), None)
+
+    def _own_tasks(self) -> Iterator[str]:
+        if _run("schtasks", "/Query", "/TN", self._name).returncode == 0:
+            yield self._name
+        if self._former_task() is not None:
+            yield NAME
+
+    def _former_task(self) -> ExportedTask | None:
+        """Return the task of an earlier release, unless it is missing, unreadable or another user's."""
+        result = _run("schtasks", "/Query", "/TN", NAME, "/XML")
+        task = parse_exported_task(result.stdout) if result.returncode == 0 else None
+        return task if task is not None and task.runs_as(user_sid(), _account_name(os.environ)) else None
+
+    def _has_former_task_for(self, program: Path) -> bool:
+        task = self._former_task()
+        return task is not None and task.runs(*_task_command(program))
 
     def install(self, program: Path, socket: Address | None = None) -> None:
-        starter, arguments = program.with_name("pythonw.exe"), restarter_arguments(program)
-        if standalone_binary() is not None or not starter.exists():
-            starter, arguments = Path(windows_program("conhost")), ["--headless", str(program), *arguments]
-        text = logon_task(starter, arguments, os.environ)
+        text = logon_task(*_task_command(program), os.environ)
         self.stop()
         with tempfile.TemporaryDirectory() as directory:
             file = Path(directory) / "task.xml"
             file.write_text(text, "utf-16")
-            run_checked("schtasks", "/Create", "/F", "/TN", NAME, "/XML", str(file))
-        run_checked("schtasks", "/Run", "/TN", NAME)
+            run_checked("schtasks", "/Create", "/F", "/TN", self._name, "/XML", str(file))
+        if self._former_task() is not None:
+            self._replace_former_task(program)
+        self._start()
+
+    def _replace_former_task(self, program: Path) -> None:
+        """Leave one task. Windows may refuse to delete one that was created in an administrator's terminal."""
+        try:
+            self._delete(NAME)
+        except UserError as error:
+            self._delete(self._name)
+            if not self._has_former_task_for(program):
+                hint = f"run `schtasks /Delete /TN {NAME}` as an administrator, then run this command again"
+                raise UserError(f"cannot replace the task {NAME}: {error}", hint=hint) from error
+
+    def is_outdated(self) -> bool:
+        return self._has_former_task_for(Path(sys.executable))
 
     def restart(self) -> None:
         self.stop()
-        run_checked("schtasks", "/Run", "/TN", NAME)
+        self._start()
+
+    def _start(self) -> None:
+        run_checked("schtasks", "/Run", "/TN", next(self._own_tasks(), self._name))
 
     def stop(self) -> None:
         end_restarter()
-        _run("schtasks", "/End", "/TN", NAME)
+        for name in self._own_tasks():
+            _run("schtasks", "/End", "/TN", name)
 
     def remove(self) -> None:
         if self.installed() is not None:
@@ -480,7 +532,23 @@ class TaskScheduler(ServiceManager):
             self.retire()
 
     def retire(self) -> None:
-        run_checked("schtasks", "/Delete", "/F", "/TN", NAME)
+        for name in self._own_tasks():
+            self._delete(name)
+
+    def _delete(self, name: str) -> None:
+        run_checked("schtasks", "/Delete", "/F", "/TN", name)
+
+
+def _task_command(program: Path) -> tuple[Path, list[str]]:
+    """Return the program and the arguments with which a task runs the restarter without a window."""
+    starter, arguments = program.with_name("pythonw.exe"), restarter_arguments(program)
+    if standalone_binary() is not None or not starter.exists():
+        return Path(windows_program("conhost")), ["--headless", str(program), *arguments]
+    return starter, arguments
+
+
+def _account_name(environ: Mapping[str, str]) -> str:
+    return f"{environ.get('USERDOMAIN', '.')}\\{environ['USERNAME']}"
 
 
 class Background(ServiceManager):
@@ -556,7 +624,7 @@ def background_advice() -> str:
 
 def logon_task(program: Path, arguments: Sequence[str], environ: Mapping[str, str]) -> str:
     """Return the task's XML. It overrides the defaults that stop a task after three days or on battery power."""
-    user = escape(f"{environ.get('USERDOMAIN', '.')}\\{environ['USERNAME']}")
+    user = escape(_account_name(environ))
     return f"""<?xml version="1.0" encoding="UTF-16"?>
 <Task version="1.2" xmlns="http://schemas.microsoft.com/windows/2004/02/mit/task">
   <RegistrationInfo><Description>{escape(DESCRIPTION)}</Description></RegistrationInfo>

@@ -234,7 +234,7 @@ def test_restart_updates_the_systemd_unit_of_an_earlier_release(
     unit = Path(manager.installed())
     current = unit.read_text()
     old = [line for line in current.splitlines(keepends=True) if not line.startswith("StartLimit")]
-    unit.write_text("".join(old).replace("RestartSec=1\n", "RestartSec=10\n"))
+    unit.write_text("".join(old).replace("RestartSec=1\n", "RestartSec=10\n").replace("ExecStart=", "ExecStart=:"))
     lifecycle.restart_service(saved(data))
     assert unit.read_text() == current
     assert "RestartSec=1\n" in current

@@ -27,6 +27,7 @@ from p2pmods.cli.installer.service.log_file import MAX_LOG_SIZE, BoundedLog
 from p2pmods.cli.installer.service.managers import (
     launchd_agent,
     logon_task,
+    node_arguments,
     node_command,
     service_manager,
     systemd_unit,
@@ -241,7 +242,28 @@ def test_path_cannot_inject_a_line_into_the_unit() -> None:
     plain = systemd_unit(["/usr/bin/python", "up"]).splitlines()
     odd = systemd_unit(["/usr/bin/python", UNUSUAL_ARGUMENT]).splitlines()
     assert [line for line, old in zip(odd, plain, strict=True) if line != old] == [odd[7]]
-    assert odd[7].startswith('ExecStart=:"/usr/bin/python" "a ')
+    assert odd[7].startswith('ExecStart="/usr/bin/python" "a ')
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [
+        (["/opt/python", "$HOME", "/${USER}/$$/%h"], '"/opt/python" "$$HOME" "/$${USER}/$$$$/%%h"'),
+        (["/${USER}/%h/python", "up"], '@"/${USER}/%%h/python" "/$${USER}/%%h/python" "up"'),
+    ],
+)
+def test_paths_stay_literal_without_the_prefix_that_systemd_239_lacks(command: list[str], expected: str) -> None:
+    assert f"ExecStart={expected}" in systemd_unit(command).splitlines()
+
+
+@on_linux
+def test_unit_with_the_colon_prefix_is_kept_until_it_is_replaced_or_removed(unit: Path) -> None:
+    manager, current = service_manager(), systemd_unit([sys.executable, *node_arguments()])
+    unit.parent.mkdir(parents=True)
+    unit.write_text(current.replace("ExecStart=", "ExecStart=:"))
+    assert (manager.installed(), manager.is_outdated()) == (str(unit), False)  # Replacing it would close the port.
+    manager.remove()
+    assert not unit.exists()
 
 
 @on_linux
@@ -288,9 +310,10 @@ def test_the_windows_task_gives_the_node_a_console() -> None:
 
 @pytest.mark.parametrize("starter", ["pythonw.exe", "conhost.exe"])
 def test_the_windows_task_opens_no_window(home: Path, monkeypatch: pytest.MonkeyPatch, starter: str) -> None:
-    script(home / "schtasks", "if '/XML' in sys.argv: os.rename(sys.argv[-1], os.environ['HOME'] + '/task')")
+    script(home / "schtasks", "if '/Create' in sys.argv: os.rename(sys.argv[-1], os.environ['HOME'] + '/task')")
     monkeypatch.setenv("PATH", str(home))
     monkeypatch.setenv("USERNAME", "ada")
+    monkeypatch.setattr("p2pmods.cli.installer.service.managers.user_sid", lambda: "S-1-5-21-1001")
     monkeypatch.setattr(tempfile, "tempdir", str(home))
     (home / starter).touch()
     service_manager("win32").install(home / "python.exe")
