@@ -166,7 +166,7 @@ async def test_on_restores_exactly_what_off_removed(ann: Machine, command: tuple
         assert ann.node() is not None
     await succeed(ann, "off")
     await ann.set_up("uninstall")
-    assert (read_env_file(ann.goenv), ann.data.exists()) == (original, False)
+    assert (read_env_file(ann.goenv), ann.data.exists()) == (original | private, False)
 
 
 async def test_go_does_not_depend_on_the_node_if_off_or_on_fails(

@@ -45,7 +45,7 @@ async def test_one_command_each_gives_plain_go_the_private_modules_of_the_team(m
     host.commit(SECRET.path, {"go.mod": f"module {SECRET.path}\n", "secret.go": "package secret\n"}, SECRET.version)
     command = (await ann.set_up("init", "office", "--private", SECRET.path)).splitlines()[-1]
     assert command.startswith("p2pmods join office:")
-    joined = await bob.set_up("join", command)
+    joined = await bob.set_up("join", *f"Welcome! Run `{command}`, and tell me.".split())
     assert "is ready" in joined
     assert "1 teammate online (ann)" in joined
     assert "Downloads fail while the node is stopped" in joined
@@ -67,7 +67,7 @@ async def test_one_command_each_gives_plain_go_the_private_modules_of_the_team(m
     # In this process, the command would also end ann's node, which it would take for one that it started itself.
     assert (await trio.to_thread.run_sync(lambda: p2pmods("uninstall", "--yes", env=bob.env))).status == 0
     assert list(bob.files()) == [str(bob.goenv)]
-    assert sorted(bob.goenv.read_text().splitlines()) == sorted(untouched.splitlines())
+    assert sorted(bob.goenv.read_text().splitlines()) == sorted([*untouched.splitlines(), f"GOPRIVATE={SECRET.path}"])
 
     assert (await ann.run("swarm", "rotate", "office")).status == 0
     before = eve.files()
