@@ -54,22 +54,22 @@ def redirected_copies(usual: Path) -> list[Path]:
 
 def user_sid() -> str:
     """Return this user's security identifier, which survives renaming the account or the machine. Raises OSError."""
-    if sys.platform != "win32":
-        raise OSError("only Windows has security identifiers")
-    import ctypes
-    from ctypes import wintypes
+    if sys.platform == "win32":
+        import ctypes
+        from ctypes import wintypes
 
-    security = ctypes.WinDLL("advapi32", use_last_error=True)
-    token, size = wintypes.HANDLE(_CURRENT_PROCESS_TOKEN), wintypes.DWORD()
-    user = (wintypes.LPVOID * _TOKEN_USER_WORDS)()  # It begins with a pointer to the SID.
-    if not security.GetTokenInformation(token, _TOKEN_USER, user, ctypes.sizeof(user), ctypes.byref(size)):
-        raise ctypes.WinError(ctypes.get_last_error())
-    text = wintypes.LPWSTR()
-    if not security.ConvertSidToStringSidW(wintypes.LPVOID(user[0]), ctypes.byref(text)):
-        raise ctypes.WinError(ctypes.get_last_error())
-    sid = str(text.value)
-    ctypes.WinDLL("kernel32").LocalFree(text)
-    return sid
+        security = ctypes.WinDLL("advapi32", use_last_error=True)
+        token, size = wintypes.HANDLE(_CURRENT_PROCESS_TOKEN), wintypes.DWORD()
+        user = (wintypes.LPVOID * _TOKEN_USER_WORDS)()  # It begins with a pointer to the SID.
+        if not security.GetTokenInformation(token, _TOKEN_USER, user, ctypes.sizeof(user), ctypes.byref(size)):
+            raise ctypes.WinError(ctypes.get_last_error())
+        text = wintypes.LPWSTR()
+        if not security.ConvertSidToStringSidW(wintypes.LPVOID(user[0]), ctypes.byref(text)):
+            raise ctypes.WinError(ctypes.get_last_error())
+        sid = str(text.value)
+        ctypes.WinDLL("kernel32").LocalFree(text)
+        return sid
+    raise OSError("only Windows has security identifiers")
 
 
 def is_junction(path: Path | str) -> bool:
