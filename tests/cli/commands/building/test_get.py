@@ -21,6 +21,7 @@ NOWHERE = "http://127.0.0.1:9"  # Nothing listens there.
 class FakeNode:
     """A fake of the node's control API that records the requests it receives."""
 
+    parallel_directory = None
     api = "http://127.0.0.1:9"
 
     def __init__(self, served: int, proven_late: int | None, *, outlives_command: bool = False) -> None:
