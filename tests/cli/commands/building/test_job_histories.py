@@ -78,9 +78,9 @@ class History:
         self._cleanup = cleanup
         self._closed_port = cleanup.enter_context(socket.socket())
         self._closed_port.bind(("127.0.0.1", 0))
-        for name in (TOOL, LINTER, TAMPERED):
-            sandbox.add(version_of(name))
+        for name in (TOOL, TAMPERED, LINTER):  # The last record is in a partial tile, until the log grows.
             sandbox.log.grow(300)
+            sandbox.add(version_of(name))
         sandbox.upstream.fault(version_of(MALICIOUS).path + "/@v/", faults.status(403, NOTICE))
         sandbox.upstream.files[f"/{zip_path(TAMPERED)}"] = make_module_zip(version_of(TAMPERED), {"a.go": b"evil"})
 
@@ -241,12 +241,13 @@ async def test_jobs_that_commands_cannot_reach_undo_nothing_that_came_later(hist
     await history.build(owner, MALICIOUS)
     await history.rm(None, TOOL)
     job, other = await history.start(is_container=True), await history.start()
+    await history.build(job, LINTER)
     await history.get(job, TOOL)
     await history.publish(job, "first")
+    history.sandbox.log.grow(300)
     for each in (job, other):
         await history.build(each, TAMPERED)
     await history.end(other)
-    history.sandbox.log.grow(300)
     for module in (TOOL, LINTER, PRIVATE):
         await history.rm(None, module)
     await history.clear(None)
