@@ -371,4 +371,4 @@ def test_undo_keeps_the_private_paths_that_were_there_before_the_setup(data: Pat
         assert p2pmods_in_process(*command).status == 0
     assert read_env_file(env_file) == {"GOPRIVATE": "*.corp.example"}
     assert p2pmods_in_process("setup").status == p2pmods_in_process("uninstall", "--yes").status == 0
-    assert read_env_file(env_file) == {}
+    assert read_env_file(env_file) == {"GOPRIVATE": "*.corp.example"}
