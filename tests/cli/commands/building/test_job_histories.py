@@ -253,3 +253,14 @@ async def test_jobs_that_commands_cannot_reach_undo_nothing_that_came_later(hist
     await history.clear(None)
     await history.get(job, LINTER)
     await history.check()
+
+
+@pytest.mark.long
+async def test_record_survives_when_a_job_with_a_newer_tree_ends_first(history):
+    await history.start()
+    early, late = await history.start(), await history.start()
+    await history.build(early, LINTER)
+    history.sandbox.log.grow(300)
+    await history.build(late, TOOL)
+    await history.end(late)
+    await history.check()
