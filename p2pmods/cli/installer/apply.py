@@ -119,7 +119,7 @@ def restart_node(settings: ServiceSettings) -> tuple[RunningNode, list[str]]:
     try:
         node = lifecycle.restart_service(settings)
     except lifecycle.ManagerRefused as refusal:
-        return fallback.start_without_manager(settings, refusal), _login_warnings(settings.data)
+        return fallback.start_after_refusal(settings, refusal, settings), _login_warnings(settings.data)
     may_be_denied = macos.restricts_local_network() and not settings.is_background
     if may_be_denied and probe_service(load_service_settings(settings)).is_denied:
         return fallback.start_stand_in(settings), _login_warnings(settings.data)

@@ -231,4 +231,4 @@ def start_service(plan: ServicePlan, rollback: Rollback, *, may_fall_back: bool 
     except lifecycle.ManagerRefused as refusal:
         if not may_fall_back:
             raise
-        return fallback.start_without_manager(settings, refusal)
+        return fallback.start_after_refusal(settings, refusal, before)

@@ -10,6 +10,7 @@ agent has its next chance at the next login or restart.
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from p2pmods.base.errors import printable_problem
@@ -26,8 +27,25 @@ if TYPE_CHECKING:
     from p2pmods.cli.installer.service.settings import ServiceSettings
 
 
-def start_without_manager(settings: ServiceSettings, refusal: lifecycle.ManagerRefused) -> RunningNode:
-    """Start the node of a service that its manager has refused. Raises UserError."""
+def start_after_refusal(
+    settings: ServiceSettings, refusal: lifecycle.ManagerRefused, before: ServiceSettings | None
+) -> RunningNode:
+    """Start the node of a service that its manager has refused. `before` is the installed one. Raises UserError.
+
+    A service that the manager has accepted earlier is removed only after a second refusal.
+    """
+    manager = manager_of(settings)
+    had_service = before is not None and not before.is_background
+    if had_service and not manager.keeps_withdrawn_service:
+        if not manager.is_available():  # After `su` or in a cron job, the manager is only out of this shell's reach.
+            raise refusal
+        with suppress(lifecycle.ManagerRefused):
+            lifecycle.install_service(settings)
+            return lifecycle.wait_for_node(settings.data)
+    return _start_without_manager(settings, refusal)
+
+
+def _start_without_manager(settings: ServiceSettings, refusal: lifecycle.ManagerRefused) -> RunningNode:
     if unit_of(settings.data) is not None:  # The user's own unit would compete with this node.
         raise refusal
     fallback = settings.refused(refusal)

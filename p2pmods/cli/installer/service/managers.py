@@ -58,6 +58,7 @@ class ServiceManager(Protocol):
     """The operating system's manager for user services. `can_hold_socket` means that it has socket activation."""
 
     can_hold_socket: bool = False
+    keeps_withdrawn_service: bool = False  # whether the service is still defined after `withdraw`
 
     def is_available(self) -> bool:
         """Return whether the manager is running for this user."""
@@ -343,6 +344,7 @@ class Launchd(ServiceManager):
     """A launchd user agent. See launchd.plist(5) and launchctl(1). Only agents of earlier releases have a socket."""
 
     can_hold_socket = False  # launchd would keep the port open after Python is removed, and `go` would wait forever.
+    keeps_withdrawn_service = True
 
     def __init__(self) -> None:
         self._plist = Path.home() / "Library" / "LaunchAgents" / f"{NAME}.plist"

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
+from p2pmods.base.errors import UserError
 from p2pmods.cli.installer.service import lifecycle
-from p2pmods.cli.installer.service.managers import Background, Systemd
+from p2pmods.cli.installer.service.managers import Background, Systemd, run_checked
 from p2pmods.cli.installer.service.settings import saved_settings
 from tests.cli.commands.machines import create_team, fails, succeeds
 from tests.mac import IS_SIMULATED
@@ -73,6 +74,46 @@ async def test_a_fallback_is_strict_if_the_user_asks_for_that(machine: Any, refu
     ann = machine()
     assert "`go` cannot download modules without it" in await ann.set_up(*TEAM, "--private-via", "node")
     assert await is_strict(ann)
+
+
+@on_linux
+@pytest.mark.parametrize("command", ["on", "restart"])
+async def test_a_passing_refusal_does_not_remove_an_installed_service(
+    machine: Any, refusing: Path, home: Path, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    ann = machine()
+    refusing.unlink()
+    await ann.set_up(*TEAM)
+    await succeeds(ann, "stop")
+    start = Systemd.restart
+    refusals = ["busy"]
+
+    def restart(manager: Systemd) -> None:
+        if refusals:
+            raise UserError(refusals.pop())
+        start(manager)
+
+    monkeypatch.setattr(Systemd, "restart", restart)
+    assert NO_AUTOSTART not in await succeeds(ann, command)
+    assert (refusals, len(list(home.rglob("p2pmods.service"))), await is_strict(ann)) == ([], 1, True)
+    await succeeds(ann, "stop")
+    refusals += ["masked", "masked"]
+    assert "`go` cannot download modules without it" in await succeeds(ann, command)
+
+
+@on_linux
+async def test_a_shell_that_cannot_reach_systemd_does_not_remove_the_service(
+    machine: Any, refusing: Path, home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That is the case after `su`, and in a cron job."""
+    ann = machine()
+    refusing.unlink()
+    await ann.set_up("on")
+    script(home / "bin" / "systemctl", "sys.exit('Failed to connect to bus')")
+    monkeypatch.setattr(Systemd, "restart", lambda _manager: run_checked("systemctl", "--user", "restart"))
+    for command in ("restart", "start", "on"):
+        assert "Failed to connect to bus" in await fails(ann, command)
+        assert len(list(home.rglob("p2pmods.service"))) == 1
 
 
 @on_linux
