@@ -148,6 +148,17 @@ def test_a_sentence_without_a_complete_invite_is_rejected(text: str) -> None:
         parse_invite(text)
 
 
+@pytest.mark.parametrize("name", ["acme.corp", "müller", "a" * 64])
+def test_an_invalid_name_before_a_secret_is_not_shortened(name: str) -> None:
+    with pytest.raises(UserError, match="invalid invite"):
+        parse_invite(f"{name}:{'5a' * 32}")
+
+
+def test_an_underscore_does_not_shorten_the_name_before_a_secret() -> None:
+    assert parse_invite(f"my_team:{'5a' * 32}").name == "myteam"
+    assert parse_invite(f"Please use _team:{'5a' * 32}_ today").name == "team"
+
+
 def test_a_swarm_named_join_can_be_joined() -> None:
     swarm = PrivateSwarm("join", bytes(32))
     assert parse_invite(f"p2pmods swarm join {format_invite(swarm)}") == swarm

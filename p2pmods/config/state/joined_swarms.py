@@ -75,6 +75,8 @@ _PASTE_NOISE: Final = re.compile(r"""[\s"'`<>*_]|[.,;!?]+$""")
 # A team's name, and the words after its colon. The last of them may be the name in the next invite.
 _POSSIBLE_INVITE: Final = re.compile(r"""([a-z0-9][a-z0-9-]{0,62}):(?=([a-z0-9\s"'`<>*_]+))""")
 _HEX_SECRET: Final = re.compile(r"[0-9a-f]{64}(?![a-z0-9])")
+_DIGEST_NAMES: Final = ("sha256", "sha-256")  # A digest has the same form as `NAME:SECRET`.
+_INSIDE_WORD: Final = re.compile(r"(?<=[^\W_])|(?<=[^\W_][._-])")
 _WRAPPED_HYPHEN: Final = re.compile(r"(?<=[a-z0-9])-\r?\n[> ]*")  # A line may break at a hyphen in a team's name.
 _MAX_INVITE_PIECES: Final = 128  # lines that an invite within a message may be split into
 # Unicode categories of zero-width characters, quotation marks and brackets.
@@ -236,9 +238,12 @@ def _invites_in(message: str) -> Iterator[str]:
     """Yield each complete invite. One may be split over lines, so only its checksum shows where it ends."""
     visible = "".join(c for c in message if unicodedata.category(c) != "Cf")
     spaced = "".join(" " if unicodedata.category(c) in _IGNORED_CATEGORIES else c for c in visible)
-    for name, rest in _POSSIBLE_INVITE.findall(_WRAPPED_HYPHEN.sub("-", spaced.lower())):
+    text = _WRAPPED_HYPHEN.sub("-", spaced.lower())
+    for found in _POSSIBLE_INVITE.finditer(text):
+        name, rest = found.groups()
         words = _PASTE_NOISE.sub(" ", rest).split()[:_MAX_INVITE_PIECES]
-        if name != "sha256" and (secret := _HEX_SECRET.match(rest)):  # A digest has the same form.
+        is_whole_name = not _INSIDE_WORD.match(text, found.start())  # No checksum covers the name in `NAME:SECRET`.
+        if is_whole_name and name not in _DIGEST_NAMES and (secret := _HEX_SECRET.match(rest)):
             yield f"{name}:{secret[0]}"
         elif code := next((code for code in accumulate(words) if _checked_body(name, code)), None):
             yield f"{name}:{code}"
