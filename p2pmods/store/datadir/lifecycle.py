@@ -129,6 +129,7 @@ class _DescriptorLock:
 # It is separate from the lock file, because Windows does not allow reading a locked file.
 _PID_FILE: Final = DeclaredFile.LOCK_OWNER.file_name
 _KNOWN_NAMES: Final = known_names()
+_OPENED_STORE_NAMES: Final = (DeclaredFile.LOCK.file_name, DeclaredFile.INDEX.file_name, DeclaredFile.AUDIT.file_name)
 # Names that file managers, file systems, backup tools and editors of config.toml leave in any directory.
 _CLUTTER: Final = re.compile(
     r"\.DS_Store|\._.+|\.localized|Icon\r|\.directory|(?i:(eh)?thumbs\.db|desktop\.ini)|\.(nfs|fuse_hidden)[0-9a-f]+"
@@ -150,9 +151,14 @@ def prepare(layout: Layout) -> None:
         _check_directory(layout.data.resolve())
         # If the directory has unrelated files, other users may need them, so only our subdirectories are made
         # private.
-        if all(map(_KNOWN_NAMES.fullmatch, significant_names(layout.data))):
+        if not unrelated_names(layout.data):
             _make_private(layout.data)
             hide_from_git(layout.data)
+        elif _has_unrelated_tmp(layout):
+            raise StoreError(
+                f"cannot use {layout.data} as the data directory: the files in {layout.tmp} would be deleted"
+                "\nhint: choose an empty directory with `--data`"
+            )
         persistent = (layout.modules, layout.pinned, layout.quarantine, layout.evidence, layout.sumdb)
         for directory in (*persistent, layout.tmp):
             if _make_directory(directory):
@@ -165,6 +171,12 @@ def prepare(layout: Layout) -> None:
     except OSError as error:
         hint = "\nhint: fix the problem, or choose another directory with `--data`"
         raise StoreError(f"{fs.store_error('use the data directory', layout.data, error)}{hint}") from error
+
+
+def _has_unrelated_tmp(layout: Layout) -> bool:
+    """Return whether `tmp/` has files although no store has ever been opened here. Raises OSError."""
+    has_files = layout.tmp.is_dir() and bool(significant_names(layout.tmp))
+    return has_files and not any((layout.data / name).exists() for name in _OPENED_STORE_NAMES)
 
 
 @contextmanager
@@ -194,6 +206,11 @@ def significant_names(directory: Path) -> list[str]:
     """Return the sorted names in `directory`, except those that other programs leave everywhere. Raises OSError."""
     names = sorted(os.listdir(directory))  # noqa: PTH208
     return [name for name in names if _KNOWN_NAMES.fullmatch(name) or not _CLUTTER.fullmatch(name)]
+
+
+def unrelated_names(directory: Path) -> list[str]:
+    """Return the significant names in `directory` that p2pmods never creates. Raises OSError."""
+    return [name for name in significant_names(directory) if not _KNOWN_NAMES.fullmatch(name)]
 
 
 def _make_directory(directory: Path) -> bool:
@@ -282,7 +299,7 @@ def reason_not_to_delete(data: Path) -> str | None:
         return f"because it is a symbolic link\nhint: to delete its target, run `{command}`"
     names = significant_names(data)
     is_used = any(map(_DISTINCTIVE_NAMES.fullmatch, names))
-    if foreign := [name for name in names if not _KNOWN_NAMES.fullmatch(name)]:
+    if foreign := unrelated_names(data):
         more = f" and {len(foreign) - 3} more" if len(foreign) > 3 else ""
         known_names_note = (
             f"; p2pmods created only {', '.join(filter(_KNOWN_NAMES.fullmatch, names))}" if is_used else ""

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import click
 
-from p2pmods.base.errors import UsageError, printable, printable_problem
+from p2pmods.base.errors import UsageError, UserError, printable, printable_problem
+from p2pmods.base.problems import HINT
 from p2pmods.base.suggested_commands import suggest
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.client.node_or_disk import connect_to_node
@@ -15,7 +17,7 @@ from p2pmods.cli.client.settings_and_store import NoStore, data_directory
 from p2pmods.cli.modules.targets import parse_module_version
 from p2pmods.cli.options import data_option, json_option
 from p2pmods.cli.report.rule_reach import block_hints
-from p2pmods.cli.terminal.output import FailureLine, echo, echo_err, echo_json, plural, print_messages, table
+from p2pmods.cli.terminal.output import FailureLine, echo, echo_err, echo_json, plural, print_messages, table, warn
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -112,11 +114,21 @@ def _remove_from(data: Path, names: list[str]) -> RemovalReport:
         try:
             return node.post("rm", {"modules": names})
         except NoStore:
-            from p2pmods.cli.client.stopped_node import opened_store  # Imported late, because it is slow to load.
-
-            with opened_store(data, None, may_create=True):
-                pass
+            _create_cache(data)
             return node.post("rm", {"modules": names})
+
+
+def _create_cache(data: Path) -> None:
+    """Create the cache and say so, because a block in a mistyped directory protects no build. Raises UserError."""
+    from p2pmods.cli.client.stopped_node import opened_store  # Imported late, because they are slow to load.
+    from p2pmods.store.datadir.lifecycle import unrelated_names
+
+    hint = "check `--data` and P2PMODS_DATA"
+    with suppress(OSError):  # It is missing, or the store reports the problem.
+        if unrelated_names(data):
+            raise UserError(f"cannot block anything: {data} is not a data directory", hint=hint)
+    with opened_store(data, None, may_create=True):
+        warn(f"no node has used {data} yet, and a block applies only there{HINT}if you expected a cache, {hint}")
 
 
 def _print_missing(name: str, *, is_blocked: bool) -> None:

@@ -35,6 +35,36 @@ async def test_mistyped_version_fails_and_says_how_to_undo_its_block(sandbox):
     assert "Blocked by you" not in (await sandbox.p2pmods("why", MISTYPED)).out
 
 
+async def test_a_mistyped_data_directory_is_pointed_out(sandbox, tmp_path):
+    command = ("rm", str(GREET), "--data", str(tmp_path / "typo"))
+    assert f"no node has used {tmp_path / 'typo'} yet" in (await sandbox.p2pmods(*command)).err
+    assert "no node has used" not in (await sandbox.p2pmods(*command)).err
+
+
+async def test_a_directory_with_other_files_does_not_become_a_cache(sandbox, tmp_path):
+    project = tmp_path / "not-a-cache"
+    (project / "tmp").mkdir(parents=True)
+    for name in ("go.mod", "tmp/notes"):
+        (project / name).touch()
+    done = await sandbox.p2pmods("rm", str(GREET), "--data", str(project))
+    assert (done.status, "is not a data directory" in done.err) == (1, True)
+    assert {path.name for path in project.rglob("*")} == {"go.mod", "tmp", "notes"}
+
+
+async def test_no_command_empties_an_unrelated_tmp_directory(sandbox, tmp_path):
+    project = tmp_path / "not-a-cache"
+    notes = project / "tmp" / "notes"
+    notes.parent.mkdir(parents=True)
+    for file in (notes, project / "go.mod"):
+        file.touch()
+    command = ("get", str(GREET), "--data", str(project))
+    assert ("would be deleted" in (await sandbox.p2pmods(*command)).err, notes.exists()) == (True, True)
+    notes.unlink()
+    assert (await sandbox.p2pmods(*command)).status == 0
+    notes.touch()  # From now on, such a file is the leftover of a crash.
+    assert ((await sandbox.p2pmods(*command)).status, notes.exists()) == (0, False)
+
+
 async def test_no_block_is_claimed_for_an_older_node(sandbox, monkeypatch):
     monkeypatch.setattr(verify_rm, "_remove_from", lambda _data, names: {"removed": [], "missing": names})
     done = await sandbox.p2pmods("rm", MISTYPED)
