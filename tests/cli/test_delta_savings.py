@@ -75,7 +75,7 @@ async def test_a_delta_for_a_project_is_counted_once_in_every_report(world: Worl
         assert "p2pmods_delta_downloads_total 1.0\n" in metrics
     status = await report(data, "status")
     assert status["deltas"] == status["saved_today"]["deltas"] == first["deltas"]
-    assert row(await run(data, "status"), "Saved today") == f"{size(saved)} of downloads (by delta downloads)"
+    assert f"saved today: {size(saved)} of downloads (by delta downloads)" in row(await run(data, "status"), "Cache")
 
 
 async def test_the_summary_and_why_give_the_bytes_that_were_downloaded(world: World) -> None:

@@ -80,8 +80,7 @@ def summary_lines(report: StatusReport, next_step: str, git_hosts: Sequence[GitH
         *project_rows(report),
         ("Cache", _cache_text(report)),
         *([("Bucket", bucket_text(report["bucket"]))] if "bucket" in report else []),
-        ("Saved today", saved_text(report)),
-        *labeled("Last 30 days", benefit_texts(report)),
+        *labeled("Last 30 days", _outage_texts(report)),
     ]
     problems = problem_lines(verdict["attention"][:MAX_PROBLEMS])
     if (more := len(verdict["attention"]) - MAX_PROBLEMS) > 0:
@@ -193,7 +192,7 @@ def bucket_text(bucket: BucketReport) -> str:
 
 
 def saved_text(report: StatusReport) -> str:
-    """Describe the downloads and compilations that were avoided since midnight."""
+    """Describe the downloads and compilations that were avoided since midnight, or return "" if none were."""
     amounts = {}
     if saved := report.get("saved_today"):
         amounts = _saved_amounts(saved)
@@ -203,21 +202,26 @@ def saved_text(report: StatusReport) -> str:
     parts = _total_texts("of downloads", amounts)
     if (builds := report.get("build_cache")) and (compiled := builds.get("today")) and compiled["packages"]:
         parts.append(f"{plural(compiled['packages'], 'compiled package')} from teammates")
-    return join_with_and(parts) or "nothing yet"
+    return join_with_and(parts)
 
 
 def benefit_texts(report: StatusReport) -> list[str]:
     """Describe what the last 30 days brought and cost, leaving out the counts that are zero."""
     if (benefit := report.get("last_30_days")) is None:
         return []
-    texts = []
-    if count := benefit["outage_commands"]:
-        whose = "its" if count == 1 else "their"
-        texts.append(f"{plural(count, 'command')} got {whose} modules while the source was down")
-    texts += _total_texts("saved", _saved_amounts(benefit["saved"]))
+    texts = _outage_texts(report) + _total_texts("saved", _saved_amounts(benefit["saved"]))
     background = benefit["background"]
     amounts = {"from peers": background["peers"]["bytes"], "from upstream": background["upstream"]["bytes"]}
     return texts + _total_texts("downloaded in the background", amounts)
+
+
+def _outage_texts(report: StatusReport) -> list[str]:
+    """Return one text on the commands that an outage would have failed in the last 30 days, if there were any."""
+    benefit = report.get("last_30_days")
+    if benefit is None or not (count := benefit["outage_commands"]):
+        return []
+    whose = "its" if count == 1 else "their"
+    return [f"{plural(count, 'command')} got {whose} modules while the source was down"]
 
 
 def _saved_amounts(saved: SavedReport) -> dict[str, int]:
@@ -294,7 +298,10 @@ def _lan_texts(report: StatusReport) -> list[str]:
 
 
 def _cache_text(report: StatusReport) -> str:
+    """Describe the cache and today's savings. The other byte counts are left to `--verbose`."""
     parts = [cached_text(report["held"]).replace(" cached", "")]
     if builds := report.get("build_cache"):
         parts.append(plural(builds["own"]["packages"] + builds["taken"]["packages"], "compiled package"))
-    return ", ".join(parts)
+    contents = ", ".join(parts)
+    saved = saved_text(report)
+    return f"{contents}; saved today: {saved}" if saved else contents

@@ -293,7 +293,7 @@ def format_status(
         "Cache": _cache_rows(report),
         "Network": _network_rows(report) if report["api"] else _saved_swarm_rows(report),
         "Traffic (all time)": _traffic_rows(report),
-        "Savings": [("Today", saved_text(report)), *labeled("Last 30 days", benefit_texts(report))],
+        "Savings": [("Today", saved_text(report) or "nothing yet"), *labeled("Last 30 days", benefit_texts(report))],
     }
     footer = problem_lines(attention(found for found in problems_of(report, data) if found.name != "downloads"))
     footer += [line for line in hint_lines(*(mesh_advice(report) if report["api"] else [])) if line not in footer]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import socket
 import time
 from contextlib import ExitStack
@@ -72,7 +73,9 @@ def test_summary_starts_with_the_verdict_and_tells_teammates_from_other_peers() 
     assert row(text, "LAN").startswith("open")
     assert row(text, "LAN").endswith("1 other peer online (eve)")
     assert row(text, "Private modules").startswith("corp.example")
-    assert row(text, "Saved today") == "64 MB of downloads (from peers) and 362 compiled packages from teammates"
+    assert row(text, "Cache").endswith(
+        "today: 64 MB of downloads (from peers) and 362 compiled packages from teammates"
+    )
     closed = running(swarms=[OFFICE], mesh={**MESH, "swarm": "office"}, peers=[])
     assert row("\n".join(summary(closed)), "LAN").startswith("closed")
 
@@ -373,12 +376,31 @@ def test_a_cache_that_is_full_of_last_copies_is_reported() -> None:
         assert ("disk_limit" in "\n".join(summary(running(projects=projects)))) == bool(size)
 
 
-def test_the_last_30_days_show_the_cost_beside_the_benefit() -> None:
+def after_a_month(outage_commands: int) -> Any:
+    """Return the status of a healthy node that has saved and prefetched some downloads, today too."""
     some = {"files": 1, "bytes": 20 * 10**6}
     benefit = {"saved": {"peers": some, "cache": some}, "background": {"peers": NO_TRAFFIC, "upstream": some}}
-    assert [
-        squeezed(line).strip() for line in summary(running(last_30_days={**benefit, "outage_commands": 3}))[-3:]
-    ] == [
+    today = {"peers": some, "cache": NO_TRAFFIC}
+    return running(saved_today=today, last_30_days={**benefit, "outage_commands": outage_commands})
+
+
+@pytest.mark.parametrize("outage_commands", [0, 3])
+def test_a_healthy_summary_has_one_row_about_bytes(outage_commands: int) -> None:
+    lines = summary(after_a_month(outage_commands))
+    [line] = [line for line in lines if re.search(r"\d [kMG]?B\b", line)]
+    assert "saved today: 20 MB" in row(line, "Cache")
+    assert ("source was down" in "\n".join(lines)) == bool(outage_commands)
+
+
+def test_the_summary_mentions_no_savings_before_the_first_download() -> None:
+    assert "saved" not in "\n".join(summary(running()))
+    assert row("\n".join(format_status(running(), Path("data"))), "Today") == "nothing yet"
+
+
+def test_the_last_30_days_show_the_cost_beside_the_benefit() -> None:
+    lines = [squeezed(line).strip() for line in format_status(after_a_month(3), Path("data"))]
+    assert lines[lines.index("Savings") + 1 :][:4] == [
+        "Today 20 MB of downloads (from peers)",
         "Last 30 days 3 commands got their modules while the source was down",
         "40 MB saved (20 MB from peers, 20 MB from the cache)",
         "20 MB downloaded in the background (from upstream)",
