@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.base.concurrency.subprocesses import run_bounded
 from p2pmods.base.system.programs import look_path, run_captured
-from p2pmods.sources.upstream.vcs.clones import remove, repair
+from p2pmods.sources.upstream.vcs.clones import record_failure, remove, repair
 from p2pmods.sources.upstream.vcs.git_wrapper import Event, report_event, take_event
 
 if TYPE_CHECKING:
@@ -86,6 +86,8 @@ async def check_clone(checkout: Checkout, output: bytes, environ: Mapping[str, s
 def inspect_clones(clones: Path, checkout: Checkout, result: Completed | None, environ: Mapping[str, str]) -> bool:
     """Repair the clones after a run, and return whether its `result` is reliable. It is None after a kill. Blocks."""
     errors = b"" if result is None or result.status == 0 else result.stdout + result.stderr
+    if result is None or result.status != 0:
+        record_failure(clones)
     is_stale = take_event(checkout.directory, Event.STALE)
     damaged = take_event(checkout.directory, Event.DAMAGED)
     if failure := _GIT_FAILURE.search(errors):

@@ -32,6 +32,7 @@ _MARKER_PREFIX: Final = "p2pmods-run-"
 _MAX_READ: Final = 64 << 10  # bytes of a clone's configuration
 _repair_lock: Final = threading.Lock()  # A run must not skip a clone because another run is repairing it.
 _begin_lock: Final = threading.Lock()  # Discarding a clone would remove the marker of a run that has just begun.
+_swept: Final[set[Path]] = set()  # the directories in which no run has failed since empty clones were discarded
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,16 +80,24 @@ def attach(link: Path, clones: Path) -> Marker | None:
 def _begin_run(clones: Path) -> Marker:
     """Return the marker of a new run. If no other run uses the clones, first discard those without objects.
 
-    `go` creates a SHA-1 clone if it cannot list the remote, and that can never fetch from a SHA-256 repository.
+    `go` creates a SHA-1 clone if it cannot list the remote, and that can never fetch from a SHA-256 repository. A
+    successful version list leaves an empty clone too, so they are discarded only at first and after a failure.
     """
     with _begin_lock:
-        is_idle = not _list(clones, f"{_MARKER_PREFIX}*")
-        for info in _list(clones, "*.info") if is_idle else []:
-            clone = info.with_suffix("")
-            with suppress(OSError):
-                if _has_no_objects(clone):
-                    remove(clone)
+        if clones not in _swept and not _list(clones, f"{_MARKER_PREFIX}*"):
+            _swept.add(clones)
+            for info in _list(clones, "*.info"):
+                clone = info.with_suffix("")
+                with suppress(OSError):
+                    if _has_no_objects(clone):
+                        remove(clone)
         return Marker(Path(tempfile.mkdtemp(prefix=_MARKER_PREFIX, dir=clones)))
+
+
+def record_failure(clones: Path) -> None:
+    """Have the clones without objects discarded, because a failed run may have created one with the wrong hash."""
+    with _begin_lock:
+        _swept.discard(clones)
 
 
 def _has_no_objects(clone: Path) -> bool:

@@ -280,6 +280,16 @@ async def test_an_outage_does_not_leave_a_clone_with_the_wrong_hash(host: Metere
 
 
 @with_git
+async def test_a_repeated_version_list_reuses_its_empty_clone(host: MeteredHost) -> None:
+    vcs = make_vcs(host)
+    with command(host.machine("ada")):
+        await vcs.versions(LIB)
+        (witness := nodes_clone(host) / "witness").touch()
+        await vcs.versions(LIB)
+    assert (vcs.runs, witness.exists()) == (2, True)
+
+
+@with_git
 async def test_removing_the_clones_during_a_run_does_not_change_a_file(host: MeteredHost) -> None:
     """`go` succeeds with an invented go.mod if the clone disappears just before it reads the real one."""
     ada = host.machine("ada", PATH=f"{host.root}:{os.environ['PATH']}")
@@ -455,6 +465,7 @@ def test_only_a_clone_without_objects_is_discarded_and_only_between_runs(tmp_pat
     (root / "loose" / "objects" / "ab").mkdir()
     (root / "packed" / "objects" / "pack" / "a.pack").touch()
     fake_clone(root / "mercurial")
+    clones.record_failure(root)
 
     assert clones.attach(link, root).remove()
     assert (root / "empty").exists()
