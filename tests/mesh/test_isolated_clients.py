@@ -6,11 +6,13 @@ import pytest
 import trio
 
 from p2pmods.base.errors import PeerError, PeerRefused
-from p2pmods.go.gomod.module import ModuleVersion
+from p2pmods.go.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.discovery.bind_peer_port import open_sockets
+from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.links.pool import Links
 from p2pmods.mesh.messages import Clients, ListClients
 from p2pmods.protocol.directory.messages import ForwardToHome, Lookup
+from p2pmods.protocol.transfer.limits import DownloadLimits
 from p2pmods.protocol.transfer.messages import MOD, ZIP, GetFile, GetMetadata, GetVersions, Versions
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.proxy.fetch.peers.activity import PeerActivity
@@ -112,6 +114,19 @@ async def test_many_concurrent_zips_are_downloaded_once(world, cluster):
         for module in modules:
             nursery.start_soon(fetch_all, [bob, cy], module)
     assert world.request_count(".zip") == len(modules)
+
+
+@pytest.mark.usefixtures("no_prefetch")
+@pytest.mark.limits(mesh=MeshLimits(download=DownloadLimits(metadata_timeout=0.2)))
+async def test_hub_with_a_slow_upstream_is_avoided_only_for_metadata(world, cluster):
+    stalled, other, shared = publish(world, 3)
+    _, bob, cy = await start(cluster, {})
+    world.upstream.fault(f"{stalled.path}/@v/", faults.hang())
+    for client in bob, cy:
+        for module in stalled, other:
+            assert await client.node.mesh.lookups.metadata(FileKey(module, FileKind.MOD), TIMEOUT) is None
+    await fetch_all([bob, cy], shared)
+    assert world.request_count(".zip") == 1
 
 
 async def test_newcomer_becomes_a_director_only_if_it_is_wired(cluster):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING
 
 import pytest
@@ -288,6 +289,16 @@ async def test_a_home_gets_more_time_while_other_requests_are_slow_too(pair: Hos
         for key in keys:
             nursery.start_soon(request, key)
     assert found == [True, True]
+
+
+@pytest.mark.limits(mesh=MeshLimits(download=DownloadLimits(metadata_timeout=0.5)))
+async def test_home_is_not_blamed_for_the_requesters_own_lag(pair: HostilePair) -> None:
+    async def respond_after_lag(call: PeerRequest) -> None:
+        time.sleep(0.6)  # noqa: ASYNC251 - both nodes share the event loop
+        await sending_metadata(MetadataFiles(None, b"module m\n"))(call)
+
+    pair.eve.handlers[GetMetadata] = respond_after_lag
+    assert await pair.mesh.lookups.metadata(FileKey(pair.next_version(), FileKind.MOD), 20) is not None
 
 
 async def test_a_slow_home_is_waited_for_when_no_client_waits(pair: HostilePair) -> None:

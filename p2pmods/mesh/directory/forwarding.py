@@ -95,6 +95,10 @@ class DirectorForwarding:
             return await self._links.ask(hub, ForwardToHome(node, encode(query)), seconds)
         return await self._links.ask(node, query, seconds)
 
+    def is_hub(self, node: str) -> bool:
+        """Return whether this node is isolated, and reaches the LAN through `node`."""
+        return node in self._isolation.hubs()
+
     def avoided(self, bans: BanList) -> frozenset[str]:
         """Return the nodes in `bans` that are not worth an `ask`. A hub reaches those that this node cannot."""
         now = trio.current_time()

@@ -25,6 +25,7 @@ from p2pmods.mesh.directory.keys import directory_name, key_of_file
 from p2pmods.mesh.links.clearance import ask_about_cleared
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.receiver import read_metadata
+from p2pmods.protocol.directory.bans import SHORT_BAN_DURATION, BanList
 from p2pmods.protocol.directory.lookup import LookupRound
 from p2pmods.protocol.directory.messages import Location, LookupReply, Provider
 from p2pmods.protocol.transfer.messages import (
@@ -114,6 +115,7 @@ class LookupClient:
         self._tree_state = tree_state
         self._route_counter = itertools.count()
         self._timeouts: dict[trio.CancelScope, float] = {}  # the start time of each metadata request in flight
+        self._slow_hubs = BanList(duration=SHORT_BAN_DURATION)  # They are avoided only for metadata.
         self._cached_responses: BoundedDict[ModuleVersion, tuple[str, MetadataBody]] = BoundedDict(
             _MAX_CACHED_RESPONSES
         )
@@ -169,7 +171,8 @@ class LookupClient:
         """
         if (cached := self._cached_response(key)) is not None:
             return cached
-        banned = self._context.home_bans.avoided(now=trio.current_time())
+        now = trio.current_time()
+        banned = self._context.home_bans.avoided(now=now) | self._slow_hubs.banned(now=now)
         homes = self._context.rendezvous.homes(self._mod_key(key.module), banned)
         if not homes:
             return None
@@ -284,19 +287,22 @@ class LookupClient:
         """Time out a metadata request to `node` with PeerError. Ban it as a home after any failure but a refusal.
 
         The timeout for the whole response grows when other requests are slow too. The homes are then queueing on a
-        busy uplink, and avoiding one would only send the same files over that uplink again.
+        busy uplink, and avoiding one would only send the same files over that uplink again. It also grows by
+        this node's own lag, for which the home is not to blame.
+
+        A hub remains the home for zips. No other home could replace it, so each client would download its own copies.
         """
-        timeout = trio.move_on_after(self._limits.metadata_timeout)
-        self._timeouts[timeout] = trio.current_time()
         try:
-            with timeout:
+            with lag_tolerant_timeout(self._limits.metadata_timeout) as timeout:
+                self._timeouts[timeout] = trio.current_time()
                 yield
             if timeout.cancelled_caught:
                 raise PeerError(node, "timed out")
         except PeerRefused:
             raise
         except PeerError:
-            self._context.home_bans.ban(node, now=trio.current_time(), timed_out=True)
+            bans = self._slow_hubs if self._directory.forwarding.is_hub(node) else self._context.home_bans
+            bans.ban(node, now=trio.current_time(), timed_out=True)
             raise
         finally:
             del self._timeouts[timeout]
