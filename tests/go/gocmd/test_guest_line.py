@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING
 
 import pytest
@@ -11,6 +12,7 @@ from p2pmods.go.gocmd import guest_line
 from tests.shells import SHELLS, Student
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
     from pathlib import Path
 
 pytestmark = [pytest.mark.go, pytest.mark.posix("uses POSIX paths"), pytest.mark.parametrize("shell", SHELLS)]
@@ -77,8 +79,24 @@ async def test_no_proxy_continues_the_list_that_go_was_using(
     assert "no_proxy" not in own or f"no_proxy={own['no_proxy']}" in found.splitlines()
 
 
+@pytest.fixture
+async def listeners() -> AsyncIterator[list[trio.SocketListener]]:
+    """Listeners on IPv4 and IPv6 loopback, which are closed even if the test is skipped."""
+    async with AsyncExitStack() as stack:
+        opened = []
+        for host in ("127.0.0.1", "::1"):
+            try:
+                (listener,) = await trio.open_tcp_listeners(0, host=host)
+            except OSError:
+                pytest.skip("no IPv6")
+            opened.append(await stack.enter_async_context(listener))
+        yield opened
+
+
 @pytest.mark.parametrize(("share", "fallback"), [("0.0.0.0", "[::]"), ("[::]", "0.0.0.0")])
-async def test_only_the_share_bypasses_a_web_proxy(tmp_path: Path, shell: str, share: str, fallback: str) -> None:
+async def test_only_the_share_bypasses_a_web_proxy(
+    tmp_path: Path, listeners: list[trio.SocketListener], shell: str, share: str, fallback: str
+) -> None:
     """`go` never uses a web proxy for loopback. It does for an unspecified address, which also leads to loopback."""
     targets = []
 
@@ -89,10 +107,6 @@ async def test_only_the_share_bypasses_a_web_proxy(tmp_path: Path, shell: str, s
         targets.append(request.split()[1].decode().partition("/example.org")[0])
         await stream.send_all(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
 
-    try:
-        listeners = [(await trio.open_tcp_listeners(0, host=host))[0] for host in ("127.0.0.1", "::1")]
-    except OSError:
-        pytest.skip("no IPv6")
     ports = dict(zip(("0.0.0.0", "[::]"), (each.socket.getsockname()[1] for each in listeners), strict=True))
     own = f"http://{fallback}:{ports[fallback]}/own"
     student = Student(tmp_path, shell, GOPROXY=own, GOSUMDB="off")
