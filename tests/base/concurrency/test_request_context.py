@@ -28,7 +28,6 @@ PRIVATE, PUBLIC = "corp.example/lib", "example.com/lib"
 ANN, BOB = (ClientEnvironment({}, Patterns("corp.example")) for _ in range(2))
 
 
-@pytest.mark.usefixtures("autojump_clock")
 @pytest.mark.parametrize(
     ("path", "second", "is_fail_fast", "expected_calls"),
     [
@@ -45,7 +44,11 @@ ANN, BOB = (ClientEnvironment({}, Patterns("corp.example")) for _ in range(2))
     ],
 )
 async def test_which_requests_share_work(
-    path: str | None, second: dict[str, Any], is_fail_fast: bool, expected_calls: int
+    path: str | None,
+    second: dict[str, Any],
+    is_fail_fast: bool,
+    expected_calls: int,
+    autojump_clock: trio.testing.MockClock,
 ) -> None:
     calls = 0
 

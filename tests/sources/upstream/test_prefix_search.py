@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-import pytest
 import trio
 
 from p2pmods.go.gomod.goproxy import parse_goproxy
@@ -15,8 +14,7 @@ STEPS = parse_goproxy("https://mirror.example,direct")
 MODULE = "example.org/lib"
 
 
-@pytest.mark.usefixtures("autojump_clock")
-async def test_a_probe_that_overtakes_the_others_does_not_start_version_control():
+async def test_a_probe_that_overtakes_the_others_does_not_start_version_control(autojump_clock):
     search, sources = PrefixSearch((), has_fallback=True), {}
 
     async def request(_step, path):

@@ -165,9 +165,10 @@ def test_outage_is_suspected_once_for_each_host_and_route() -> None:
     assert len(events) == 2
 
 
-@pytest.mark.usefixtures("autojump_clock")
 @pytest.mark.parametrize(("delay", "expected"), [(0.1, []), (1, ["suspected"])])
-async def test_late_connection_raises_a_suspicion_before_any_outage(delay: float, expected: list[str]) -> None:
+async def test_late_connection_raises_a_suspicion_before_any_outage(
+    delay: float, expected: list[str], autojump_clock: trio.testing.MockClock
+) -> None:
     state, events = HostReachability(), []
     state.on_suspicion.append(lambda: events.append("suspected"))
     await ConnectWatchdog(state, HOST, unresponsive_timeout=1.5, connect_timeout=10).watch(partial(trio.sleep, delay))

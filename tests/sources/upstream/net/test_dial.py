@@ -50,8 +50,7 @@ class NameServer(FakeResolver):
         raise socket.gaierror(socket.EAI_NONAME, "unknown")
 
 
-@pytest.mark.usefixtures("autojump_clock")
-async def test_ignored_aaaa_queries_delay_only_the_first_name() -> None:
+async def test_ignored_aaaa_queries_delay_only_the_first_name(autojump_clock: trio.testing.MockClock) -> None:
     server, names = NameServer("127.0.0.1", aaaa_delay=math.inf), NameResolver()
     with trio.fail_after(2.5):
         assert await names.resolve(HOST) == ("127.0.0.1",)
@@ -65,14 +64,14 @@ async def test_ignored_aaaa_queries_delay_only_the_first_name() -> None:
     assert server.queries == [socket.AF_UNSPEC], "a name server that works again gets no further query"
 
 
-@pytest.mark.usefixtures("autojump_clock")
-async def test_slow_answer_for_a_host_with_only_ipv6_is_awaited() -> None:
+async def test_slow_answer_for_a_host_with_only_ipv6_is_awaited(autojump_clock: trio.testing.MockClock) -> None:
     NameServer("::1", aaaa_delay=5)
     assert await NameResolver().resolve(HOST) == ("::1",)
 
 
-@pytest.mark.usefixtures("autojump_clock")
-async def test_slow_answer_is_awaited_on_a_machine_with_only_ipv6(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_slow_answer_is_awaited_on_a_machine_with_only_ipv6(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
+) -> None:
     monkeypatch.setattr(dial, "_has_route", lambda _address: False)
     NameServer("::1", "127.0.0.1", aaaa_delay=5)
     assert await NameResolver().resolve(HOST) == ("::1", "127.0.0.1")
@@ -90,8 +89,7 @@ async def test_failed_address_is_forgotten_for_every_name_that_has_it() -> None:
     assert await names.resolve("other.example.com") == (PUBLIC,)
 
 
-@pytest.mark.usefixtures("autojump_clock")
-async def test_failure_does_not_let_a_host_turn_internal_early() -> None:
+async def test_failure_does_not_let_a_host_turn_internal_early(autojump_clock: trio.testing.MockClock) -> None:
     server, names = NameServer(PUBLIC), NameResolver()
     await names.resolve(HOST)
     server.addresses = ("10.0.0.1",)
