@@ -110,7 +110,7 @@ def running_node(
     for peer in peers or ():
         settings += ["--peer", peer]
     settings += ["--upstream", proxy.goproxy, "--sumdb", proxy.gosumdb]
-    arguments = python("-m", "p2pmods", "up", *settings)
+    arguments = [*workspace.node_launcher, *python("-m", "p2pmods", "up", *settings)]
     # Background downloads for projects would distort what the benchmarks measure.
     defaults = workspace.environ(CI="", P2PMODS_SWARM=f"bench:{SECRET}", P2PMODS_REPLICATE="off")
     environ = {**defaults, **(environ or {})}

@@ -19,10 +19,12 @@ from typing import TYPE_CHECKING, Final
 
 import trustme
 
-from simulations.bench.children import Child
+from p2pmods.go.gocmd.run_go import read_go_env
+from simulations.bench.children import BenchFailed, Child
 from simulations.bench.graphs import KNOWN_GRAPHS, Graph, fetch_graph
 from simulations.bench.request_log import read_events
 from simulations.bench.workspace import ROOT, Proxy
+from simulations.lab.external_services import host_names
 from simulations.lab.netns import COMMAND_TIMEOUT, UPSTREAM, Host, in_namespace, network_namespaces
 
 if TYPE_CHECKING:
@@ -32,6 +34,9 @@ if TYPE_CHECKING:
     from simulations.bench.workspace import Workspace
 
 URL: Final = f"https://{UPSTREAM}"
+# The same server under the name of Go's default proxy. A node assumes that a host outside golang.org has a quota.
+_DEFAULT_HOST: Final = "proxy.golang.org"
+DEFAULT_URL: Final = f"https://{_DEFAULT_HOST}"
 TOOL_TIMEOUT: Final = 3600.0  # Seconds that the tools may run.
 FAR_BUCKET: Final = "10.80.0.9"
 DEFAULT_CACHE: Final = Path(tempfile.gettempdir()) / "p2pmods-lab-cache"
@@ -100,20 +105,28 @@ def far_upstream(
     """Within the block, let this thread and its children reach only URL, which serves `modules`.
 
     Yields a workspace whose children trust `certificate(workspace)`, which is valid for the upstream and FAR_BUCKET.
-    `flags` are passed to `gomodserver`.
+    Its nodes also reach the upstream as DEFAULT_URL. `flags` are passed to `gomodserver`.
     """
     client, server = _host("near", _CLIENT), _host("far", UPSTREAM)
-    authority = issue_certificate(workspace, UPSTREAM, FAR_BUCKET)
+    authority = issue_certificate(workspace, UPSTREAM, _DEFAULT_HOST, FAR_BUCKET)
     log = workspace.disk / _REQUEST_LOG
     log.unlink(missing_ok=True)
     serving = ("-dir", str(modules), "-tls", str(certificate(workspace)), "-listen", f"{UPSTREAM}:443")
     with (
         network_namespaces([client.namespace]),
+        host_names([client], UPSTREAM, _DEFAULT_HOST),
         _link(workspace, client, server, distance),
         running_tool(workspace, server, "gomodserver", *serving, "-log", str(log), *flags),
         in_namespace(client.namespace),
     ):
-        yield replace(workspace, authority=authority)
+        yield replace(workspace, authority=authority, node_launcher=tuple(client.command()))
+
+
+def require_stock_default(workspace: Workspace) -> None:
+    """Raise BenchFailed unless GOROOT/go.env, where a node finds Go's default proxy, lists DEFAULT_URL first."""
+    goproxy = read_go_env(workspace.go, ["GOPROXY"], workspace.environ(GOPROXY=""))["GOPROXY"]
+    if not goproxy.startswith(DEFAULT_URL):
+        raise BenchFailed(f"GOROOT/go.env does not list {DEFAULT_URL} first; use an official release of Go")
 
 
 @contextmanager

@@ -10,6 +10,7 @@ import tempfile
 import time
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, Final
@@ -19,12 +20,19 @@ from simulations.bench.git_project import clone, commit_release, git
 from simulations.bench.graphs import download_into
 from simulations.bench.nodes import running_node
 from simulations.bench.plan import Distance
-from simulations.bench.remote_upstream import far_upstream, upstream_bytes, upstream_requests
+from simulations.bench.remote_upstream import (
+    DEFAULT_URL,
+    URL,
+    far_upstream,
+    require_stock_default,
+    upstream_bytes,
+    upstream_requests,
+)
 from simulations.bench.table import Row, Target
 from simulations.bench.workspace import Proxy
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
     from simulations.bench.nodes import BenchNode
     from simulations.bench.upgrade_mirrors import Upgrade
@@ -36,6 +44,10 @@ DELTAS: Final = "deltas"
 DELTAS_OFF: Final = "deltas off"
 FETCHED: Final = "a minute after git fetch"
 FILE_PROXY: Final = "file:// proxy"
+# The kinds of upstream, which are one server under two names.
+CORPORATE_PROXY: Final = "corporate proxy"
+DEFAULT_PROXY: Final = "default proxy"
+UPSTREAMS: Final = {CORPORATE_PROXY: URL, DEFAULT_PROXY: DEFAULT_URL}
 
 SLOW: Final = Distance(50, 10)
 FAST: Final = Distance(50, 500)
@@ -80,7 +92,7 @@ class Sample:
 def upgrade_rows(workspace: Workspace, upgrade: Upgrade, cases: Sequence[str]) -> list[Row]:
     """Measure the time and the upstream's bytes in each of these CASES."""
     rows = []
-    with _machine_with_old_release(workspace, upgrade) as machine:
+    with _machine_with_old_release(workspace, upgrade, URL) as machine:
         for name in cases:
             case = CASES[name]
             samples: dict[str, list[Sample]] = {DELTAS: [], case.baseline: []}
@@ -109,23 +121,35 @@ def case_rows(upgrade: str, case: str, deltas: Sequence[Sample], baseline: Seque
 
 def fetched_rows(workspace: Workspace, upgrade: Upgrade) -> list[Row]:
     """Measure merging a fetched commit with the new release and running `go mod download`, on a slow link."""
-    samples: dict[str, list[Sample]] = {FETCHED: [], FILE_PROXY: [], GO_ALONE: []}
-    with _machine_with_old_release(workspace, upgrade) as machine:
-        modules, old = upgrade.mirror.modules, str(upgrade.old.directory)
-        with far_upstream(workspace, modules, _PREPARATION) as remote, machine.node(remote, DELTAS) as node:
-            node.command("get", old)  # The node has kept everything in the old go.sum for a while.
-            node.command("projects", "remove", old)
-            node.require_proven(remote.plan.proof_deadline)
+    require_stock_default(workspace)
+    with ExitStack() as stack:
+        machines = {
+            kind: stack.enter_context(_machine_with_old_release(workspace, upgrade, url))
+            for kind, url in UPSTREAMS.items()
+        }
+        for machine in machines.values():
+            machine.keep_old_release()
+        sides = {kind: partial(machine.measure_merge, FETCHED) for kind, machine in machines.items()}
+        sides |= {mode: partial(machines[CORPORATE_PROXY].measure_merge, mode) for mode in (FILE_PROXY, GO_ALONE)}
+        samples: dict[str, list[Sample]] = {side: [] for side in sides}
         for number in range(workspace.plan.rounds):
-            for mode in sorted(samples, reverse=number % 2 == 1):
-                samples[mode].append(machine.measure_merge(mode))
-    seconds = {mode: tuple(sample.seconds for sample in some) for mode, some in samples.items()}
-    name, requests = f"{upgrade.name}, {FETCHED}", tuple(sample.zip_requests for sample in samples[FETCHED])
-    return [
-        Row(f"{name} / {FILE_PROXY}", "s", seconds[FETCHED], seconds[FILE_PROXY], Target("≤", 1.15)),
-        Row(f"{name} / {GO_ALONE}", "s", seconds[FETCHED], seconds[GO_ALONE]),
-        Row(f"{name}: downloads from the upstream", "", requests, (), Target("=", 0)),
-    ]
+            for side in sorted(sides, reverse=number % 2 == 1):
+                samples[side].append(sides[side]())
+    return merge_rows(upgrade.name, samples)
+
+
+def merge_rows(upgrade: str, samples: Mapping[str, Sequence[Sample]]) -> list[Row]:
+    """Return the rows that compare the node behind each of the UPSTREAMS with FILE_PROXY and GO_ALONE."""
+    seconds = {side: tuple(sample.seconds for sample in some) for side, some in samples.items()}
+    rows = []
+    for kind in UPSTREAMS:
+        name, requests = f"{upgrade}, {FETCHED}, {kind}", tuple(sample.zip_requests for sample in samples[kind])
+        rows += [
+            Row(f"{name} / {FILE_PROXY}", "s", seconds[kind], seconds[FILE_PROXY], Target("≤", 1.15)),
+            Row(f"{name} / {GO_ALONE}", "s", seconds[kind], seconds[GO_ALONE]),
+            Row(f"{name}: downloads from the upstream", "", requests, (), Target("=", 0)),
+        ]
+    return rows
 
 
 class Snapshot:
@@ -160,12 +184,21 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True)
 class _Machine:
-    """Go's module cache and a node's data directory."""
+    """Go's module cache and a node's data directory and upstream."""
 
     workspace: Workspace
     upgrade: Upgrade
     cache: Path
     data: Path
+    upstream: str
+
+    def keep_old_release(self) -> None:
+        """Download everything in the old go.sum, as a node does that has kept the project for a while."""
+        modules, old = self.upgrade.mirror.modules, str(self.upgrade.old.directory)
+        with far_upstream(self.workspace, modules, _PREPARATION) as remote, self.node(remote, DELTAS) as node:
+            node.command("get", old)
+            node.command("projects", "remove", old)
+            node.require_proven(remote.plan.proof_deadline)
 
     def measure(self, mode: str, distance: Distance, flags: Sequence[str] = ()) -> Sample:
         """Download the new release, and then undo that."""
@@ -208,24 +241,25 @@ class _Machine:
             seconds, requests = time.monotonic() - start, list((upstream_requests(remote) - before).elements())
         for snapshot in snapshots:
             snapshot.restore()
-        print(f"bench: {self.upgrade.name}, {mode}: {seconds:.2f} s, {len(requests)} requests", file=sys.stderr)
+        side = f"{mode}, {self.upstream}" if mode == FETCHED else mode
+        print(f"bench: {self.upgrade.name}, {side}: {seconds:.2f} s, {len(requests)} requests", file=sys.stderr)
         return Sample(seconds, 0, sum(line.startswith("GET ") for line in requests))
 
     @contextmanager
     def node(self, remote: Workspace, mode: str) -> Iterator[BenchNode]:
         """Start a node, which has not measured the link yet, and wait for its first scan of the cache."""
         settings = {DELTAS_OFF: {"P2PMODS_DELTA_DOWNLOADS": "false"}, FETCHED: {"P2PMODS_REPLICATE": "own"}}.get(mode)
-        proxy = self.upgrade.mirror.proxy
+        proxy = Proxy(self.upstream, self.upgrade.mirror.proxy.gosumdb)
         with running_node(remote, self.data, proxy, module_cache=self.cache, environ=settings) as node:
             node.require_proven(remote.plan.proof_deadline)
             yield node
 
 
 @contextmanager
-def _machine_with_old_release(workspace: Workspace, upgrade: Upgrade) -> Iterator[_Machine]:
-    """Yield a machine on which `go` has downloaded the old release through a node."""
+def _machine_with_old_release(workspace: Workspace, upgrade: Upgrade, upstream: str) -> Iterator[_Machine]:
+    """Yield a machine on which `go` has downloaded the old release through a node with this upstream."""
     with workspace.module_cache() as cache, tempfile.TemporaryDirectory(dir=workspace.disk) as data:
-        machine, mirror = _Machine(workspace, upgrade, cache, Path(data)), upgrade.mirror
+        machine, mirror = _Machine(workspace, upgrade, cache, Path(data), upstream), upgrade.mirror
         with far_upstream(workspace, mirror.modules, _PREPARATION) as remote:
             with machine.node(remote, DELTAS) as node:
                 download_into(cache, remote, upgrade.old, Proxy(node.url, mirror.proxy.gosumdb))

@@ -40,7 +40,8 @@ class Workspace:
     """The directories, tools and settings of one benchmark run.
 
     `disk` is for stores and tools, and `memory` for module caches. `server_cores` and `load_cores` may be empty.
-    `authority` is the PEM file of a certificate authority that all children trust.
+    `authority` is the PEM file of a certificate authority that all children trust. `node_launcher` is the
+    start of the command line of every node.
     """
 
     plan: BenchPlan
@@ -50,6 +51,7 @@ class Workspace:
     server_cores: frozenset[int]
     load_cores: frozenset[int]
     authority: Path | None = None
+    node_launcher: tuple[str, ...] = ()
 
     def environ(self, proxy: Proxy | None = None, **extra: str) -> dict[str, str]:
         """Return the user's environment with its Go and p2pmods settings overridden, plus `extra`."""

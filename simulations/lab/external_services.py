@@ -16,9 +16,9 @@ from simulations.lab.machines import PROCESS_TIMEOUT
 from simulations.lab.netns import UPSTREAM
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterator, Mapping, Sequence
 
-    from simulations.lab.netns import Lab
+    from simulations.lab.netns import Host, Lab
 
 CODE_HOST: Final = "code.lab.example"
 MODULE_PROXY_HOST: Final = "artifacts.lab.example"  # A corporate proxy on the same machine.
@@ -33,12 +33,18 @@ def code_host_names(lab: Lab, *aliases: str) -> Iterator[None]:
     """Make the code host's name and its `aliases`, and no other, resolvable on every machine of the lab."""
     lab.upstream.run("ip", "addr", "add", f"{_ADDRESS}/32", "dev", "eth0")
     lab.router.run("ip", "route", "add", "default", "via", UPSTREAM)
-    machines = (lab.upstream, lab.router, *lab.hosts)
+    with host_names((lab.upstream, lab.router, *lab.hosts), _ADDRESS, CODE_HOST, *aliases):
+        yield
+
+
+@contextmanager
+def host_names(machines: Sequence[Host], address: str, *names: str) -> Iterator[None]:
+    """Let programs that are started with `Host.command` resolve these names to `address`, and no other name."""
     try:
         for machine in machines:
             directory = NETNS_CONFIG / machine.namespace
             directory.mkdir(parents=True)
-            (directory / "hosts").write_text(f"127.0.0.1 localhost\n{_ADDRESS} {' '.join([CODE_HOST, *aliases])}\n")
+            (directory / "hosts").write_text(f"127.0.0.1 localhost\n{address} {' '.join(names)}\n")
             (directory / "resolv.conf").write_text("nameserver 127.0.0.1\n")
         yield
     finally:

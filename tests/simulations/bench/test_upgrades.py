@@ -4,7 +4,27 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from simulations.bench.upgrades import Sample, Snapshot, case_rows
+import pytest
+
+from simulations.bench.children import BenchFailed
+from simulations.bench.graphs import download
+from simulations.bench.nodes import running_node
+from simulations.bench.plan import QUICK
+from simulations.bench.remote_upstream import DEFAULT_URL, far_upstream, require_stock_default, upstream_requests
+from simulations.bench.upgrade_mirrors import synthetic_upgrade
+from simulations.bench.upgrades import (
+    CORPORATE_PROXY,
+    DEFAULT_PROXY,
+    FAST,
+    FILE_PROXY,
+    GO_ALONE,
+    Sample,
+    Snapshot,
+    case_rows,
+    merge_rows,
+)
+from simulations.bench.workspace import Proxy, open_workspace
+from tests.simulations.lab.requirements import skip_reason
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -41,3 +61,50 @@ def test_the_targets_depend_on_the_upgrade_and_the_baseline() -> None:
     assert verdicts("caddy", "slow") == [(0.4, False), (0.25, True)]
     assert verdicts("example.com/m@v1.0.0..v1.1.0", "slow") == [(0.4, None), (0.25, None)]
     assert verdicts("example.com/m@v1.0.0..v1.1.0", "fast") == [(0.4, True), (0.25, None)]
+
+
+def test_each_kind_of_upstream_is_compared_with_the_same_baselines() -> None:
+    samples = {
+        CORPORATE_PROXY: [Sample(10.0, 0, 7)],
+        DEFAULT_PROXY: [Sample(2.0, 0, 0)],
+        FILE_PROXY: [Sample(2.0, 0, 0)],
+        GO_ALONE: [Sample(50.0, 0, 30)],
+    }
+
+    rows = merge_rows("caddy", samples)
+
+    def verdicts(kind: str) -> list[tuple[float | None, bool | None]]:
+        return [(row.ratio, row.is_target_met) for row in rows if kind in row.name]
+
+    assert verdicts(CORPORATE_PROXY) == [(5.0, False), (0.2, None), (None, False)]
+    assert verdicts(DEFAULT_PROXY) == [(1.0, True), (0.04, None), (None, True)]
+
+
+@pytest.mark.go
+def test_the_default_proxy_is_measured_only_if_it_is_the_default_of_goroot(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("GOROOT", str(tmp_path))
+    monkeypatch.setenv("GOPROXY", "off")  # The user's own setting does not matter.
+    with open_workspace(QUICK) as workspace:
+        write(tmp_path, {"go.env": f"GOPROXY={DEFAULT_URL},direct\n"})
+        require_stock_default(workspace)
+
+        write(tmp_path, {"go.env": "GOPROXY=direct\n"})
+        with pytest.raises(BenchFailed, match="use an official release"):
+            require_stock_default(workspace)
+
+
+@pytest.mark.slow
+def test_the_name_of_the_default_proxy_leads_a_node_to_the_benchmarks_server(tmp_path: Path) -> None:
+    if reason := skip_reason():
+        pytest.skip(reason)
+    mirror = synthetic_upgrade(tmp_path / "upgrade", 2).mirror
+    with (
+        open_workspace(QUICK) as workspace,
+        far_upstream(workspace, mirror.modules, FAST) as remote,
+        running_node(remote, tmp_path / "data", Proxy(DEFAULT_URL, mirror.proxy.gosumdb)) as node,
+    ):
+        download(remote, mirror.graph, Proxy(node.url, mirror.proxy.gosumdb))
+
+        assert any(request.endswith("/@v/v1.1.0.zip") for request in upstream_requests(remote))
