@@ -46,11 +46,11 @@ class BenchNode:
     def usage(self) -> ProcessUsage | None:
         return self.child.usage()
 
-    def command(self, *arguments: str) -> str:
+    def command(self, *arguments: str, deadline: float = COMMAND_TIMEOUT) -> str:
         """Run a p2pmods command on the node's data directory as a user whose `go` uses it. Return the output."""
         line = python("-m", "p2pmods", *arguments, "--data", str(self.data))
         environ = {**self.environ, "GOPROXY": self.url}
-        with Child(line, directory=ROOT, environ=environ, deadline=COMMAND_TIMEOUT) as child:
+        with Child(line, directory=ROOT, environ=environ, deadline=deadline) as child:
             return child.finish()
 
     def status(self) -> StatusReport:

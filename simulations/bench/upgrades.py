@@ -196,7 +196,7 @@ class _Machine:
         """Download everything in the old go.sum, as a node does that has kept the project for a while."""
         modules, old = self.upgrade.mirror.modules, str(self.upgrade.old.directory)
         with far_upstream(self.workspace, modules, _PREPARATION) as remote, self.node(remote, DELTAS) as node:
-            node.command("get", old)
+            node.command("get", old, deadline=remote.plan.download_deadline)
             node.command("projects", "remove", old)
             node.require_proven(remote.plan.proof_deadline)
 
