@@ -103,11 +103,12 @@ class Advertiser:
             self.unadvertise(key)
 
     def on_connected(self, node: str) -> None:
-        """Handle a new link to `node`.
+        """Handle a new link to `node`, by checking whether it still has this node's log.
 
-        A director forgets a leaf's files when their last link closes, so a leaf checks whether its log still exists.
+        A director forgets a leaf's files when their last link closes. A home forgets all files when its mesh
+        restarts, as after a short sleep, which may be over before anyone has noticed its absence.
         """
-        if node in (self._via_directors or ()) and node in self._logs:
+        if node in self._logs:
             self._activate_log(node).probe()
 
     def directors_changed(self) -> None:
