@@ -52,6 +52,17 @@ class PieceBuffer:
     def has_pieces(self) -> bool:
         return bool(self._hashes)
 
+    def ranges(self) -> list[range]:
+        """Return the parts of `storage` that have arrived, in order and with adjacent ones joined."""
+        parts = [range(self._in_order)] if self._in_order else []
+        for piece in sorted(self._hashes):
+            start, stop = piece * PIECE_SIZE, min((piece + 1) * PIECE_SIZE, self.storage.size)
+            if parts and start <= parts[-1].stop:
+                parts[-1] = range(parts[-1].start, max(parts[-1].stop, stop))
+            elif start < stop:
+                parts.append(range(start, stop))
+        return parts
+
     def write(self, data: bytes, /) -> None:
         self.storage.write(data)
         self._in_order += len(data)

@@ -10,12 +10,14 @@ from p2pmods.base.concurrency.request_context import current_context, is_for_gue
 from p2pmods.base.concurrency.waiting_clients import has_waiting_client
 from p2pmods.base.errors import NotFound, SourceError, StoreError, Unavailable
 from p2pmods.go.gomod.module import FileKind
+from p2pmods.proxy.fetch.resumed_download import ResumedDownload
 from p2pmods.proxy.ingest.spool import Spool
 from p2pmods.sources.upstream.errors import PolicyRefusal
 from p2pmods.sources.upstream.sink import NULL_LISTENER, BytesSink
 
 if TYPE_CHECKING:
     from p2pmods.mesh.transfer.incoming_files import IncomingFile
+    from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
     from p2pmods.proxy.fetch.attempts.shared import SharedSearch
     from p2pmods.proxy.fetch.delta import DeltaDownload
     from p2pmods.proxy.fetch.request import FetchRequest
@@ -57,18 +59,23 @@ class UpstreamAttempts:
             self._is_running = False  # A download that was canceled may be repeated.
 
     async def download(
-        self, spool: Spool | None, incoming: IncomingFile | None = None, *, private_h1: str | None = None
+        self,
+        spool: Spool | None,
+        incoming: IncomingFile | None = None,
+        *,
+        private_h1: str | None = None,
+        received: PieceBuffer | None = None,
     ) -> FetchResult | SourceError:
         """Download the file now.
 
         A zip is written to `spool`, through `incoming` if peers are streaming it. `private_h1` is the go.sum hash of
-        a private module that a team shares; see `Ingester.ingest_zip`.
+        a private module that a team shares; see `Ingester.ingest_zip`. `received` has a part of the zip from peers.
         """
         sources, key = self.sources, self.request.key
         sources.prover.on_fetch_started(key)
         try:
             if key.kind is FileKind.ZIP:
-                result = await self._download_zip(spool or Spool(sources.store.temp), incoming, private_h1)
+                result = await self._download_zip(spool or Spool(sources.store.temp), incoming, private_h1, received)
             else:
                 return await self._download_metadata(private_h1)
         except SourceError as error:
@@ -95,10 +102,25 @@ class UpstreamAttempts:
             key, sink, lambda source: ingest(key, sink.getvalue(), source, private_h1)
         )
 
-    async def _download_zip(self, spool: Spool, incoming: IncomingFile | None, private_h1: str | None) -> FetchResult:
+    def _plan_ranges(
+        self, spool: Spool, incoming: IncomingFile | None, received: PieceBuffer | None
+    ) -> DeltaDownload | ResumedDownload | None:
+        """Return a way to download only a part of the zip, if there is one. A delta usually saves more."""
         key, deltas = self.request.key, self.sources.deltas
+        if deltas is None:
+            return None
+        delta = deltas.prepare(key, self.request.h1, spool, incoming)
+        if delta is not None or received is None:
+            return delta
+        resumed = ResumedDownload(deltas, key, received, spool, incoming)
+        return resumed if resumed.is_possible() else None
+
+    async def _download_zip(
+        self, spool: Spool, incoming: IncomingFile | None, private_h1: str | None, received: PieceBuffer | None
+    ) -> FetchResult:
+        key = self.request.key
         try:
-            delta = None if deltas is None else deltas.prepare(key, self.request.h1, spool, incoming)
+            delta = self._plan_ranges(spool, incoming, received)
             accept = partial(self._accept_zip, private_h1, spool, incoming, delta)
             by_ranges = None if delta is None else delta.run
             return await self.sources.upstream.fetch_file(
@@ -111,7 +133,12 @@ class UpstreamAttempts:
             raise
 
     async def _accept_zip(
-        self, h1: str | None, spool: Spool, incoming: IncomingFile | None, delta: DeltaDownload | None, source: Source
+        self,
+        h1: str | None,
+        spool: Spool,
+        incoming: IncomingFile | None,
+        delta: DeltaDownload | ResumedDownload | None,
+        source: Source,
     ) -> FetchResult:
         ingester = self.sources.ingester
         if delta is not None and (checked := delta.checked) is not None:

@@ -166,7 +166,7 @@ class ClaimChain:
                         if later:
                             result, incoming = await self._pass_on(later, earlier, own)
                         else:
-                            result, incoming = await self._download_for_swarm([*earlier, *own], sharing)
+                            result, incoming = await self._download_for_swarm([*earlier, *own], sharing, buffer)
                     else:
                         self.on_peer_source()
                         self.after_sleep.on_peers()
@@ -219,15 +219,21 @@ class ClaimChain:
             obtained: Obtained = await self.nursery.start(self._hold_claim, meshes, [*earlier, *own])
             return obtained
 
-    async def _download_for_swarm(self, leases: Sequence[HeldLease], sharing: ExitStack) -> Obtained:
-        """Download the zip for the whole swarm, so that the LAN reads only one copy from an optional source too."""
+    async def _download_for_swarm(
+        self, leases: Sequence[HeldLease], sharing: ExitStack, received: PieceBuffer | None = None
+    ) -> Obtained:
+        """Download the zip for the whole swarm, so that the LAN reads only one copy from an optional source too.
+
+        `received` has what peers have sent of it so far.
+        """
         await self.contest.reserve_upstream()
         if (error := self.upstream.error) is not None:
             raise error
         self.after_sleep.on_upstream(has_lease=bool(leases))
         spool = self.new_spool()
         incoming = sharing.enter_context(self.peers.stream_to_peers(self.key, leases, spool))
-        outcome = await self.optional.file(spool, incoming) or await self.upstream.download(spool, incoming)
+        from_optional = await self.optional.file(spool, incoming)
+        outcome = from_optional or await self.upstream.download(spool, incoming, received=received)
         if isinstance(outcome, SourceError):
             raise outcome  # This ends the leases.
         return outcome, incoming
