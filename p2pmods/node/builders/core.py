@@ -25,6 +25,7 @@ from p2pmods.node.mesh_parts import MeshParts, NodeKey
 from p2pmods.node.swarms import Swarms
 from p2pmods.protocol.identity.key import SEED_SIZE
 from p2pmods.proxy.alarms.raising import Alarms, UnprovenDeliveries
+from p2pmods.proxy.fetch.peers.activity import PeerActivity
 from p2pmods.store.datadir.identity_file import load_or_create
 from p2pmods.store.trust.manifest import Signers
 
@@ -78,6 +79,7 @@ class CoreParts:
     network: NetworkPolicy
     foreground: Foreground
     swarms: Swarms  # has no meshes until all parts are built
+    peer_activity: PeerActivity
     projects: Projects
     keeps_projects: bool  # whether the node keeps the files of this machine's projects
     replicates: bool  # whether it exchanges projects with its teams
@@ -117,6 +119,16 @@ def build_core(
     is_off = config.replicate is Replicate.OFF
     has_mesh = config.mesh and config.sumdb is not None
     keeps_projects = not is_off and (is_lasting or (config.replicate is not None and not context.is_temporary))
+    swarms = Swarms(
+        config,
+        privacy,
+        context.rules,
+        network,
+        context.background,
+        context.limits.mesh,
+        context.store.audit,
+        mesh_parts,
+    )
     return CoreParts(
         projects=Projects(config.data, time.time, context.limits.projects, is_followed=keeps_projects),
         keeps_projects=keeps_projects,
@@ -137,14 +149,6 @@ def build_core(
         deferred_writes=DeferredWrites(context.background, foreground.burst_delay),
         network=network,
         foreground=foreground,
-        swarms=Swarms(
-            config,
-            privacy,
-            context.rules,
-            network,
-            context.background,
-            context.limits.mesh,
-            context.store.audit,
-            mesh_parts,
-        ),
+        swarms=swarms,
+        peer_activity=PeerActivity(swarms.meshes, context.background),
     )

@@ -16,7 +16,6 @@ from p2pmods.proxy.fetch.delta import Deltas
 from p2pmods.proxy.fetch.fetcher import Fetcher
 from p2pmods.proxy.fetch.in_memory import FilesInMemory
 from p2pmods.proxy.fetch.moved_tags import MovedTagCheck
-from p2pmods.proxy.fetch.peers.activity import PeerActivity
 from p2pmods.proxy.fetch.peers.blind_lookup import BlindLookups
 from p2pmods.proxy.fetch.peers.by_hash import LocalByHash
 from p2pmods.proxy.fetch.peers.client import PeerFetcher
@@ -184,7 +183,7 @@ def _build_peers(
         ingest.prover,
         ingest.stream_prover,
         core.swarms.meshes,
-        activity=PeerActivity(core.swarms.meshes, context.background),
+        activity=core.peer_activity,
         limits=limits,
     )
     metadata_cache = PeerMetadataCache(

@@ -72,6 +72,7 @@ class SumdbPeering:
     # Replaces the client's source when a peer's tree head is checked, while `public_peers()` is true.
     source_for_heads: SumdbSource | None = None
     public_peers: Callable[[], bool] = lambda: True
+    has_many_downloaders: Callable[[], bool] = bool  # While this is true, peers are asked before the upstream.
 
 
 NO_PEERING: Final = SumdbPeering()
@@ -113,7 +114,7 @@ class CachingSumdbClient:
             cache = memory_cache if cache is None else LayeredSumdbDirectory(memory_cache, cache)
         writes = storage.writes or DeferredWrites(nursery)
         log = VerifiedLog(verifier, files, cache, writes, nursery=nursery, on_alarm=on_alarm, limits=limits)
-        sources = LogSources(log, remote, peering.peers, privacy, nursery, storage.copy)
+        sources = LogSources(log, remote, peering.peers, privacy, nursery, storage.copy, peering.has_many_downloaders)
         anonymous = sources
         if peering.source_for_heads is not None:
             anonymous = LogSources(

@@ -15,6 +15,9 @@ class SumdbLimits:
 
     # Wait for the upstream before peers are asked too, or a record's head check is deferred.
     upstream_head_start: float = 1.0
+    # While many peers are downloading: the wait for their copy of a record, and for each before the next is asked.
+    peers_head_start: float = 0.5
+    peer_head_start: float = 0.1
     upstream_timeout: float = 60.0  # For a record and its proof from the upstream, if no client is waiting.
     peer_timeout: float = 15.0  # For a record and its proof from one peer.
     max_peers: int = 4  # Peers tried in turn. A lookup that none can answer fails within max_peers * peer_timeout.

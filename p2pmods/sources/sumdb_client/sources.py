@@ -1,6 +1,7 @@
 """The choice of source for missing checksum database data: the upstream, then peers if it fails or is slow.
 
 A `LogCopy` is asked for a record before the upstream, because a record never changes. Otherwise it comes after.
+So are peers while many of them are downloading, because each would fetch the same 12 KB through the same uplink.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
+from p2pmods.base.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.base.concurrency.race import Attempt, NoResult, race
 from p2pmods.base.concurrency.request_context import fail_fast
 from p2pmods.base.concurrency.waiting_clients import has_waiting_client, timeout_unless_client_waits
@@ -50,6 +52,7 @@ class LogSources:
     """Runs an operation against one source after another, and bans a peer that sends invalid data.
 
     `peers` returns the current mesh. Without `privacy`, no module path is sent to peers or to `copy`.
+    `has_many_downloaders` returns whether peers are likely to need the same records as this node.
     """
 
     def __init__(
@@ -60,7 +63,9 @@ class LogSources:
         privacy: Privacy | None,
         nursery: Tasks,
         copy: LogCopy | None = None,
+        has_many_downloaders: Callable[[], bool] = bool,
     ) -> None:
+        self._has_many_downloaders = has_many_downloaders
         self.upstream_failure: str | None = None  # why the last attempt failed, if it did
         self._copy = copy
         self._log = log
@@ -77,6 +82,9 @@ class LogSources:
             with suppress(NoResult):
                 if not copy.lacks(module):
                     return await self._with_copy(copy, attempt, module)
+        if module is not None and self._may_share(module) and self._has_many_downloaders():
+            with suppress(NoResult), lag_tolerant_timeout(self._limits.peers_head_start):
+                return await self._with_likely_peers(attempt, module)
         return await self._race(attempt, module, copy)
 
     async def tile(self, position: Position) -> bytes:
@@ -138,18 +146,30 @@ class LogSources:
             pass
         raise NoResult
 
+    async def _with_likely_peers(self, attempt: Callable[[LogSource], Awaitable[T]], module: ModuleVersion) -> T:
+        """Like `_with_peers`, but a peer that is asleep does not hold up the others."""
+        nodes = (await self._peers().candidates(module))[: self._limits.max_peers]
+        head_start = self._limits.peer_head_start
+        return await race([Attempt(partial(self._try_peer, node, attempt), head_start) for node in nodes])
+
     async def _with_peers(
         self, attempt: Callable[[LogSource], Awaitable[T]], module: ModuleVersion | None, tried_peers: list[str]
     ) -> T:
         if self._may_share(module):
             tried_peers += (await self._peers().candidates(module))[: self._limits.max_peers]
         for node_id in tried_peers:
-            try:
-                return await self.with_peer(node_id, attempt)
-            except PeerTimeout as error:
-                self._peers().ban(error)
-            except (PeerError, SourceError):
-                pass  # This peer cannot help; try the next.
+            with suppress(NoResult):
+                return await self._try_peer(node_id, attempt)
+        raise NoResult
+
+    async def _try_peer(self, node_id: str, attempt: Callable[[LogSource], Awaitable[T]]) -> T:
+        """Run `attempt` against one peer. Raises NoResult if it cannot help, and SumdbSecurityError."""
+        try:
+            return await self.with_peer(node_id, attempt)
+        except PeerTimeout as error:
+            self._peers().ban(error)
+        except (PeerError, SourceError):
+            pass
         raise NoResult
 
     async def with_upstream(

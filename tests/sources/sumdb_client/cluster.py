@@ -42,6 +42,8 @@ class Cluster:
     banned: list[PeerError] = field(default_factory=list)
     alarms: list[DatabaseAlarm] = field(default_factory=list)
     limits: SumdbLimits = field(default_factory=SumdbLimits)
+    has_many_downloaders: bool = False
+    asleep: set[str] = field(default_factory=set)  # nodes that never reply
 
     @asynccontextmanager
     async def open(
@@ -63,7 +65,11 @@ class Cluster:
                 source=source,
                 nursery=nursery,
                 on_alarm=self.alarms.append,
-                peering=SumdbPeering(peers=partial(ClusterPeers, self, node_id), privacy=FixedPrivacy(private or "")),
+                peering=SumdbPeering(
+                    peers=partial(ClusterPeers, self, node_id),
+                    privacy=FixedPrivacy(private or ""),
+                    has_many_downloaders=lambda: self.has_many_downloaders,
+                ),
                 limits=self.limits,
             )
             yield self.nodes[node_id]
@@ -89,6 +95,8 @@ class ClusterPeers:
         await trio.lowlevel.checkpoint()
         decoded = decode(encode(request))
         self.cluster.requests.append(decoded)
+        if node_id in self.cluster.asleep:
+            await trio.sleep_forever()
         if node_id not in self.cluster.nodes:
             raise PeerError(node_id, "is gone")
         reply: object = self.cluster.nodes[node_id].reply(decoded)
