@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import math
 import time
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
@@ -28,12 +29,13 @@ if TYPE_CHECKING:
     from p2pmods.config import Config
     from p2pmods.config.state.joined_swarms import Memberships
     from p2pmods.config.values.values import Address
-    from p2pmods.mesh.discovery.local_network import Attachment
+    from p2pmods.mesh.discovery.local_network import Attachment, LinkState
     from p2pmods.mesh.mesh import Mesh
 
 GATEWAY_TIMEOUT: Final = 3.0  # seconds after which a network counts as having no gateway
 GATEWAY_POLL_INTERVAL: Final = 0.05  # seconds
 MAX_GATEWAY_AGE: Final = 45.0  # seconds for which the response of a gateway counts at the start of a node
+RESUME_TIMEOUT: Final = 5.0  # seconds for which downloads wait to learn whether the network is still the same
 LEAVE_TIME: Final = 0.5  # seconds before the end at which the node says goodbye, so that peers stop dialing it
 SAVE_INTERVAL: Final = 600.0  # seconds between updates of `Nearby.checked`
 
@@ -44,6 +46,7 @@ class NearbySharing:
     """The part of `Swarms` that follows `Memberships.nearby`. Its callers hold `lock`, and so does its task.
 
     `save` changes that field, and `update_mesh` makes the public swarm's mesh match `guard`. Both raise UserError.
+    `on_resumed` is called when that mesh is back after an interruption.
     """
 
     def __init__(
@@ -53,6 +56,7 @@ class NearbySharing:
         nursery: Tasks,
         save: Callable[[Nearby | None], Awaitable[None]],
         update_mesh: Callable[[], Awaitable[None]],
+        on_resumed: Callable[[], None],
     ) -> None:
         self._config = config
         self._listen_host = "" if config.peer_listen is None else config.peer_listen.host
@@ -60,6 +64,7 @@ class NearbySharing:
         self._nursery = nursery
         self._save = save
         self._update_mesh = update_mesh
+        self._on_resumed = on_resumed
         self._watch: NearbyWatch | None = None
 
     @property
@@ -115,6 +120,15 @@ class NearbySharing:
         else:
             self._follow(nearby)
 
+    async def wait_resumed(self) -> None:
+        """Wait briefly if a sleep or a reconnection has just stopped the mesh, which may be the only source."""
+        watch = self._watch
+        if watch is None or not watch.may_resume_soon():
+            return
+        with trio.move_on_after(RESUME_TIMEOUT):
+            while self._watch is watch and watch.may_resume_soon():  # noqa: ASYNC110 - it also ends with time
+                await trio.sleep(GATEWAY_POLL_INTERVAL)
+
     def _follow(self, nearby: Nearby) -> NearbyWatch:
         self.close()
         watch = self._watch = NearbyWatch(nearby, self._listen_host)
@@ -131,7 +145,8 @@ class NearbySharing:
                     if self._watch is not watch:
                         return
                     await self._check(watch)
-                with trio.move_on_after(min(POLL_INTERVAL, max(0.0, watch.remaining() - LEAVE_TIME))):
+                interval = GATEWAY_POLL_INTERVAL if watch.is_recognizing() else POLL_INTERVAL
+                with trio.move_on_after(min(interval, max(0.0, watch.remaining() - LEAVE_TIME))):
                     # React at once, so that connections are reset while the link is still down.
                     if events is None:
                         await trio.sleep_forever()
@@ -150,6 +165,8 @@ class NearbySharing:
             if watch.guard is not guard:
                 await load_in_thread()
                 await self._update_mesh()
+                if watch.guard is not None and watch.end_interruption():
+                    self._on_resumed()
         except UserError as error:
             log.debug("failed to resume sharing nearby", reason=str(error))
             watch.close()  # The next check tries again.
@@ -197,6 +214,11 @@ class NearbyWatch:
         self._listen_host = listen_host
         self._checked_at = elapsed_time()
         self._trusted_from = time.monotonic() - MAX_GATEWAY_AGE  # An earlier response may be from another network.
+        self._link: LinkState | None = None  # the last link that matched the network
+        self._due_at = time.monotonic() + POLL_INTERVAL  # the latest time of the next check
+        self._before_sleep: tuple[LinkState | None, float] = None, math.inf  # `_link` and `_due_at` at that time
+        self._resume_by = -math.inf  # by `elapsed_time`; set while the network is unknown after an interruption
+        self._is_connected = False  # whether the last check has found any network
         self._matching: tuple[object, float] | None = None  # a link without a gateway, and since when it has matched
 
     def renew(self, nearby: Nearby) -> None:
@@ -205,6 +227,20 @@ class NearbyWatch:
 
     def is_open_on(self, attachment: Attachment) -> bool:
         return self.guard is not None and self.guard.index == attachment.interface.index and self.guard.is_open()
+
+    def may_resume_soon(self) -> bool:
+        """Return whether the guard has just closed, and the machine may still be on the same network."""
+        is_unnoticed = self.guard is not None and not self.guard.is_open()
+        return is_unnoticed or elapsed_time() < self._resume_by
+
+    def is_recognizing(self) -> bool:
+        """Return whether downloads are waiting for nothing but the response of a gateway."""
+        return self._is_connected and elapsed_time() < self._resume_by
+
+    def end_interruption(self) -> bool:
+        """Note that the mesh is running. Return whether it had been interrupted."""
+        was_interrupted, self._resume_by = self._resume_by > -math.inf, -math.inf
+        return was_interrupted
 
     def remaining(self) -> float:
         """Return the seconds until the end, by whichever clock reaches it first."""
@@ -223,12 +259,14 @@ class NearbyWatch:
         else:
             log.info("stopped sharing nearby", reason="the network may have changed")
             self.close()
+            self._resume_by = elapsed_time() + RESUME_TIMEOUT
 
     def _follow_clocks(self) -> None:
         now, elapsed = time.time(), elapsed_time()
         if elapsed - self._checked_at > MAX_UNWATCHED:
             self._trusted_from, self._matching = time.monotonic(), None
-        self._checked_at = elapsed
+            self._before_sleep = self._link, self._due_at
+        self._checked_at, self._due_at = elapsed, time.monotonic() + POLL_INTERVAL
         until = now + self._ends_at - elapsed
         if until < self.nearby.until - CLOCK_TOLERANCE:  # The clock was set back.
             self.nearby = replace(self.nearby, until=until, checked=now)
@@ -241,15 +279,30 @@ class NearbyWatch:
         except OSError as error:
             log.debug("failed to identify the network", reason=str(error))
             attachments = []
-        network, max_age = self.nearby.network, time.monotonic() - self._trusted_from
+        network, self._is_connected = self.nearby.network, bool(attachments)
         match = next((item for item in attachments if network.matches(item.network())), None)
         for item in attachments:
             if item is match or not item.network().gateways:
                 item.resolve_gateways()
         if match is None:
             self._matching = None
-        elif network.matches(match.network(max_age=max_age)) if network.gateways else self._has_settled(match):
+            if any(item.network().gateways for item in attachments):
+                self._resume_by = -math.inf  # This is another network.
+            return
+        self._link = match.link
+        if self._has_responded(match) if network.gateways else self._has_settled(match):
             self.open(match)
+
+    def _has_responded(self, attachment: Attachment) -> bool:
+        """Return whether a known gateway has responded since the last sleep.
+
+        A link may be back before this node notices that it has slept, and Linux does not repeat a successful lookup
+        for up to 45 s. Such a response counts if the link has reconnected, and if it came after the missed check.
+        """
+        (link, missed_at), since = self._before_sleep, self._trusted_from
+        if link is not None and attachment.link.has_reconnected_since(link):
+            since = min(since, missed_at)
+        return self.nearby.network.matches(attachment.network(max_age=time.monotonic() - since))
 
     def _has_settled(self, attachment: Attachment) -> bool:
         """Return whether a link has had the time to get a gateway, which would make it another network."""
@@ -259,6 +312,7 @@ class NearbyWatch:
 
     def open(self, attachment: Attachment) -> None:
         log.info("sharing nearby", interface=attachment.interface.name)
+        self._link, self._is_connected = attachment.link, True
         self.guard = NetworkGuard(attachment, self.nearby.network, self.is_over)
 
     def close(self) -> None:

@@ -145,7 +145,9 @@ class Swarms:
         self.commands = MeshCommands(self.meshes, network, mesh_problem(config), self._seed_queue)
         self.lock = trio.Lock()
         self.rotation = Rotation(self, config, nursery, limits)
-        self._nearby = NearbySharing(config, self.lock, nursery, self._save_nearby, self._update_nearby_mesh)
+        self._nearby = NearbySharing(
+            config, self.lock, nursery, self._save_nearby, self._update_nearby_mesh, self._warm_up_nearby_mesh
+        )
         self._policy_lock = trio.Lock()
         self._administered = AdministeredTeams(self, self.rotation, config.data, audit, nursery, self._apply_policies)
         self._administered.update(self._memberships.all_teams)
@@ -370,6 +372,13 @@ class Swarms:
         async with self.lock:
             if self._memberships.nearby is not None:
                 await self._apply(replace(await self._load(), nearby=None))
+
+    async def wait_nearby_resumed(self) -> None:
+        await self._nearby.wait_resumed()
+
+    def _warm_up_nearby_mesh(self) -> None:
+        if (mesh := self.find_mesh(PUBLIC_SWARM)) is not None:
+            mesh.zip_claims.on_network_changed(was_alone=False)
 
     async def _save_nearby(self, nearby: Nearby | None) -> None:
         await self._save(replace(await self._load(), nearby=nearby))

@@ -79,6 +79,8 @@ class LastSeen:
 
 
 MAX_HOME_ROUND_TRIP: Final = 0.02  # seconds; a home is asked before the upstream only if its round trip is shorter
+ADVERT_TIMEOUT: Final = 2.0  # seconds in which a new home hears from providers, and from a fetcher
+ADVERT_POLL_INTERVAL: Final = 0.05  # seconds
 FILES_PER_ROUND: Final = 512  # files looked up in one round; about 10 ms of work
 SLOW_HOME_FACTOR: Final = 4  # A home may take this many times as long as a concurrent request that succeeded.
 # module versions whose metadata responses are kept for a second request
@@ -354,6 +356,16 @@ class LookupClient:
     async def locate(self, file: FileKey) -> tuple[Provider, ...]:
         """Return the providers of a zip or `.mod` file, according to the first of its homes that responds."""
         return (await self.locate_all([file])).get(file, ())
+
+    async def wait_for_adverts(self, file: FileKey) -> None:
+        """In a new mesh, wait briefly if this node is the home of `file` and has not heard of a provider yet."""
+        key = key_of_file(self._swarm, file)
+        with trio.move_on_after(ADVERT_TIMEOUT):
+            while self._is_first_home(key) and not self._directory.server.holders(key):  # noqa: ASYNC110 - no event
+                await trio.sleep(ADVERT_POLL_INTERVAL)
+
+    def _is_first_home(self, key: bytes) -> bool:
+        return self._context.node in self._context.rendezvous.homes(key)[:1]
 
     async def locate_all(self, files: Sequence[FileKey]) -> dict[FileKey, tuple[Provider, ...]]:
         """Look up the providers of many files at once. Omit files that are private or have no known provider."""

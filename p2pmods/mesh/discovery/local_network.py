@@ -39,12 +39,25 @@ def elapsed_time() -> float:
 
 
 @dataclass(frozen=True, slots=True)
+class LinkState:
+    """Changes with an interface's addresses, and on Linux also if it loses its carrier."""
+
+    addresses: frozenset[object]
+    index: int = 0
+    carrier_changes: int = 0
+
+    def has_reconnected_since(self, earlier: LinkState) -> bool:
+        """Return whether the carrier was lost in between, which makes Linux forget the gateways' addresses."""
+        return (self.index, self.carrier_changes) != (earlier.index, earlier.carrier_changes)
+
+
+@dataclass(frozen=True, slots=True)
 class Attachment:
-    """An interface that is connected to a network. `link` changes with its addresses, and if it loses its carrier."""
+    """An interface that is connected to a network."""
 
     interface: Interface
     gateways: tuple[Gateway, ...]
-    link: object
+    link: LinkState
 
     def network(self, *, max_age: float = float("inf")) -> Network:
         """Describe the network, with the gateways that have responded in the last `max_age` seconds."""
@@ -107,15 +120,17 @@ def read_attachments(listen_host: str = "") -> list[Attachment]:
     ]
 
 
-def _read_link_states() -> dict[str, object]:
+def _read_link_states() -> dict[str, LinkState]:
     """Return `Attachment.link` for each connected interface, by name. Raises OSError."""
     addresses: dict[str, set[object]] = {}
     for name, address, prefix_length in fingerprint():
         addresses.setdefault(name, set()).add((address, prefix_length))
     if sys.platform != "linux":
-        return dict(addresses)
+        return {name: LinkState(frozenset(own)) for name, own in addresses.items()}
     running = (link for link in read_links() if link.is_running and link.name in addresses)
-    return {link.name: (link.index, link.carrier_changes, addresses[link.name]) for link in running}
+    return {
+        link.name: LinkState(frozenset(addresses[link.name]), link.index, link.carrier_changes) for link in running
+    }
 
 
 def _restrict(sock: socket.socket, interface: Interface) -> None:

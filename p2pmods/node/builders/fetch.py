@@ -183,6 +183,7 @@ def _build_peers(
         ingest.prover,
         ingest.stream_prover,
         core.swarms.meshes,
+        wait_resumed=core.swarms.wait_nearby_resumed,
         activity=core.peer_activity,
         limits=limits,
     )

@@ -107,6 +107,7 @@ def default_sources(search: Search) -> SourceTable:
     yield _source(search.swarm.home, is_fail_fast=True, head_start=home_head_start)
     yield _source(search.optional.file, head_start=home_head_start)
     yield _source(search.upstream.file, is_fail_fast=True, head_start=head_start)
+    yield _source(search.swarm.wait_for_peers)
     yield _source(search.blind_lookup, is_fail_fast=True, head_start=head_start)
     yield _source(search.swarm.providers, is_fail_fast=True)
     yield _source(search.swarm.neighbors)

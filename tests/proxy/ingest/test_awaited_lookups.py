@@ -54,7 +54,7 @@ async def test_peer_waits_three_minutes_for_a_lookup_that_never_ends(autojump_cl
 )
 async def test_leased_zip_beyond_the_backlog_is_verified_at_once_or_given_up(mock_clock, nursery, size, limit):
     limits, result, policy = SearchLimits(), Mock(size=size), Mock()
-    fetcher = PeerFetcher(None, None, None, None, list, activity=None, limits=limits)
+    fetcher = PeerFetcher(None, None, None, None, list, wait_resumed=None, activity=None, limits=limits)
     gates = [StreamingGate(WIDGET.path, policy, bool) for _ in range(limit + 1)]
     verdicts = []
 

@@ -113,6 +113,11 @@ class SwarmAttempts:
         from_peers = partial(peers.fetcher.metadata_from_provider, self.key)
         return await _from_peers(peers.delay_account.run(contest, from_peers, self.optional.file))
 
+    async def wait_for_peers(self) -> None:
+        """Let a node that has slept during the search find its peers again, before the attempts that need them."""
+        if self.sources.peers is not None and not self.upstream.is_not_found:
+            await self.sources.peers.fetcher.wait_warmed_up()
+
     async def providers(self) -> FetchResult | None:
         """Request metadata from any peer that has it.
 

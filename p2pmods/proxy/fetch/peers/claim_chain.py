@@ -152,16 +152,18 @@ class ClaimChain:
         self, meshes: Sequence[Mesh], claim: ClaimDriver, earlier: Sequence[HeldLease], sharing: ExitStack
     ) -> Obtained:
         """Try the sources that `claim` chooses until one delivers the zip. `sharing` keeps it readable."""
-        mesh, *later = meshes
+        mesh, *rest = meshes
         with ExitStack() as unused:
             buffer = self.peers.new_buffer(mesh, self.key, self.new_spool())
             unused.callback(buffer.discard)
             while True:
                 sharing.close()  # Stop sharing the download of the previous source, if that has failed.
                 source, result, incoming = await claim.next_source(), None, None
-                claim.is_passed_on = isinstance(source, GoUpstream) and bool(later)
+                claim.is_passed_on = False
                 with claim.trying(source):
                     if isinstance(source, GoUpstream):
+                        later = [*await self._replacement(mesh), *rest]
+                        claim.is_passed_on = bool(later)
                         own = [] if source.owned_lease is None else [HeldLease(mesh, claim, source.owned_lease)]
                         if later:
                             result, incoming = await self._pass_on(later, earlier, own)
@@ -177,6 +179,15 @@ class ClaimChain:
                         unused.pop_all()  # The buffer has become the result, so it must not be discarded.
                 if result is not None:
                     return result, incoming
+
+    async def _replacement(self, mesh: Mesh) -> list[Mesh]:
+        """Return the mesh that has taken the place of `mesh`, as after a sleep, if there is one and it has peers."""
+        await self.peers.wait_warmed_up()
+        for other in self.peers.directories(self.key.module.path):
+            if other is not mesh and other.swarm == mesh.swarm:
+                await other.lookups.wait_for_adverts(self.key)
+                return [other]
+        return []
 
     async def _receive(
         self,

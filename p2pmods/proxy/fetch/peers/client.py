@@ -40,7 +40,7 @@ from p2pmods.proxy.ingest.spool import MAX_IN_MEMORY, Spool
 from p2pmods.proxy.ingest.streaming_gate_lookups import ProviderRecordRequest, StreamProver
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Awaitable, Callable, Iterator, Sequence
 
     from p2pmods.base.concurrency.supervision import Tasks
     from p2pmods.mesh.directory.zip_claim import ClaimDriver
@@ -161,6 +161,7 @@ class PeerFetcher:
     """Downloads files and version lists from the peers in the node's swarms.
 
     `meshes` is a function because a mesh is replaced after an internal error or a change of the node key.
+    `wait_resumed` waits for a mesh that is about to return after a sleep.
     """
 
     def __init__(
@@ -171,11 +172,13 @@ class PeerFetcher:
         stream_prover: StreamProver,
         meshes: Callable[[], Sequence[Mesh]],
         *,
+        wait_resumed: Callable[[], Awaitable[None]],
         activity: PeerActivity,
         limits: SearchLimits,
     ) -> None:
         self._limits = limits
         self._meshes = meshes
+        self._wait_resumed = wait_resumed
         self.activity = activity
         self._ingester = ingester
         self._sumdb = sumdb
@@ -197,7 +200,8 @@ class PeerFetcher:
         return directories(self._meshes(), path)
 
     async def wait_warmed_up(self) -> None:
-        """Wait until a node that has just started has had time to discover its peers."""
+        """Wait until a node that has just started or woken has had time to discover its peers."""
+        await self._wait_resumed()
         for mesh in self._meshes():
             await mesh.zip_claims.wait_warmed_up()
 
