@@ -62,6 +62,8 @@ def measure(hall: Hall, program: Program) -> list[Check]:
 
     join(laptop, "--for", f"{_SHORT_STAY}s")
     time.sleep(_SHORT_STAY + _GRACE)
+    if not program.is_real:  # A small run judges no time, and a busy host may delay the goodbye.
+        wait_until(lambda: not observer.listeners() and not public_peers(neighbor), JOIN_TIMEOUT)
     with ExitStack() as capture:
         packets = observer.start(capture, "expired")
         observer.work("expired")
@@ -93,7 +95,7 @@ class _Observer:
     def checks(self, place: str, packets: Path, other: Workstation, *, is_open: bool) -> list[Check]:
         counts = {
             "packets to the LAN": sum(map(self._is_sent_to_lan, set(read_frames(packets)))),
-            "sockets that listen on the LAN": self._listeners(),
+            "sockets that listen on the LAN": self.listeners(),
             "peers of the other node": public_peers(other),
         }
         target = "at least 1" if is_open else "0"
@@ -118,6 +120,6 @@ class _Observer:
         is_udp = protocol == socket.IPPROTO_UDP and segment[2:6] != _EMPTY_TO_DISCARD
         return (is_tcp or is_udp) and destination != socket.inet_aton(UPSTREAM)
 
-    def _listeners(self) -> int:
+    def listeners(self) -> int:
         sockets = self._laptop.host.output("ss", "-Hlntu", "not src 127.0.0.0/8 and not src [::1]")
         return len(sockets.splitlines())
