@@ -9,6 +9,7 @@ over a real distance.
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import tempfile
 from collections import Counter
@@ -34,9 +35,6 @@ if TYPE_CHECKING:
     from simulations.bench.workspace import Workspace
 
 URL: Final = f"https://{UPSTREAM}"
-# The same server under the name of Go's default proxy. A node assumes that a host outside golang.org has a quota.
-_DEFAULT_HOST: Final = "proxy.golang.org"
-DEFAULT_URL: Final = f"https://{_DEFAULT_HOST}"
 TOOL_TIMEOUT: Final = 3600.0  # Seconds that the tools may run.
 FAR_BUCKET: Final = "10.80.0.9"
 DEFAULT_CACHE: Final = Path(tempfile.gettempdir()) / "p2pmods-lab-cache"
@@ -105,16 +103,17 @@ def far_upstream(
     """Within the block, let this thread and its children reach only URL, which serves `modules`.
 
     Yields a workspace whose children trust `certificate(workspace)`, which is valid for the upstream and FAR_BUCKET.
-    Its nodes also reach the upstream as DEFAULT_URL. `flags` are passed to `gomodserver`.
+    Its nodes also reach the upstream as `default_url`. `flags` are passed to `gomodserver`.
     """
     client, server = _host("near", _CLIENT), _host("far", UPSTREAM)
-    authority = issue_certificate(workspace, UPSTREAM, _DEFAULT_HOST, FAR_BUCKET)
+    names = _default_hosts(workspace)
+    authority = issue_certificate(workspace, UPSTREAM, *names, FAR_BUCKET)
     log = workspace.disk / _REQUEST_LOG
     log.unlink(missing_ok=True)
     serving = ("-dir", str(modules), "-tls", str(certificate(workspace)), "-listen", f"{UPSTREAM}:443")
     with (
         network_namespaces([client.namespace]),
-        host_names([client], UPSTREAM, _DEFAULT_HOST),
+        host_names([client], UPSTREAM, *names),
         _link(workspace, client, server, distance),
         running_tool(workspace, server, "gomodserver", *serving, "-log", str(log), *flags),
         in_namespace(client.namespace),
@@ -122,11 +121,18 @@ def far_upstream(
         yield replace(workspace, authority=authority, node_launcher=tuple(client.command()))
 
 
-def require_stock_default(workspace: Workspace) -> None:
-    """Raise BenchFailed unless GOROOT/go.env, where a node finds Go's default proxy, lists DEFAULT_URL first."""
+def default_url(workspace: Workspace) -> str:
+    """Return the URL of Go's default proxy, at which a node assumes no quota. Raises BenchFailed."""
+    hosts = _default_hosts(workspace)
+    if not hosts:
+        raise BenchFailed("GOROOT/go.env does not list a proxy first; use an official release of Go")
+    return f"https://{hosts[0]}"
+
+
+def _default_hosts(workspace: Workspace) -> list[str]:
+    """Return the host of the first entry of GOPROXY in GOROOT/go.env, if that entry is a proxy."""
     goproxy = read_go_env(workspace.go, ["GOPROXY"], workspace.environ(GOPROXY=""))["GOPROXY"]
-    if not goproxy.startswith(DEFAULT_URL):
-        raise BenchFailed(f"GOROOT/go.env does not list {DEFAULT_URL} first; use an official release of Go")
+    return re.findall(r"^https://([\w.-]+)", goproxy)
 
 
 @contextmanager

@@ -21,10 +21,9 @@ from simulations.bench.graphs import download_into
 from simulations.bench.nodes import running_node
 from simulations.bench.plan import Distance
 from simulations.bench.remote_upstream import (
-    DEFAULT_URL,
     URL,
+    default_url,
     far_upstream,
-    require_stock_default,
     upstream_bytes,
     upstream_requests,
 )
@@ -47,7 +46,7 @@ FILE_PROXY: Final = "file:// proxy"
 # The kinds of upstream, which are one server under two names.
 CORPORATE_PROXY: Final = "corporate proxy"
 DEFAULT_PROXY: Final = "default proxy"
-UPSTREAMS: Final = {CORPORATE_PROXY: URL, DEFAULT_PROXY: DEFAULT_URL}
+UPSTREAMS: Final = CORPORATE_PROXY, DEFAULT_PROXY
 
 SLOW: Final = Distance(50, 10)
 FAST: Final = Distance(50, 500)
@@ -121,11 +120,11 @@ def case_rows(upgrade: str, case: str, deltas: Sequence[Sample], baseline: Seque
 
 def fetched_rows(workspace: Workspace, upgrade: Upgrade) -> list[Row]:
     """Measure merging a fetched commit with the new release and running `go mod download`, on a slow link."""
-    require_stock_default(workspace)
+    urls = {CORPORATE_PROXY: URL, DEFAULT_PROXY: default_url(workspace)}
     with ExitStack() as stack:
         machines = {
             kind: stack.enter_context(_machine_with_old_release(workspace, upgrade, url))
-            for kind, url in UPSTREAMS.items()
+            for kind, url in urls.items()
         }
         for machine in machines.values():
             machine.keep_old_release()

@@ -10,7 +10,7 @@ from simulations.bench.children import BenchFailed
 from simulations.bench.graphs import download
 from simulations.bench.nodes import running_node
 from simulations.bench.plan import QUICK
-from simulations.bench.remote_upstream import DEFAULT_URL, far_upstream, require_stock_default, upstream_requests
+from simulations.bench.remote_upstream import default_url, far_upstream, upstream_requests
 from simulations.bench.upgrade_mirrors import synthetic_upgrade
 from simulations.bench.upgrades import (
     CORPORATE_PROXY,
@@ -87,12 +87,12 @@ def test_the_default_proxy_is_measured_only_if_it_is_the_default_of_goroot(
     monkeypatch.setenv("GOROOT", str(tmp_path))
     monkeypatch.setenv("GOPROXY", "off")  # The user's own setting does not matter.
     with open_workspace(QUICK) as workspace:
-        write(tmp_path, {"go.env": f"GOPROXY={DEFAULT_URL},direct\n"})
-        require_stock_default(workspace)
+        write(tmp_path, {"go.env": "GOPROXY=https://proxy.example,direct\n"})
+        assert default_url(workspace) == "https://proxy.example"
 
         write(tmp_path, {"go.env": "GOPROXY=direct\n"})
         with pytest.raises(BenchFailed, match="use an official release"):
-            require_stock_default(workspace)
+            default_url(workspace)
 
 
 @pytest.mark.slow
@@ -103,7 +103,7 @@ def test_the_name_of_the_default_proxy_leads_a_node_to_the_benchmarks_server(tmp
     with (
         open_workspace(QUICK) as workspace,
         far_upstream(workspace, mirror.modules, FAST) as remote,
-        running_node(remote, tmp_path / "data", Proxy(DEFAULT_URL, mirror.proxy.gosumdb)) as node,
+        running_node(remote, tmp_path / "data", Proxy(default_url(workspace), mirror.proxy.gosumdb)) as node,
     ):
         download(remote, mirror.graph, Proxy(node.url, mirror.proxy.gosumdb))
 
