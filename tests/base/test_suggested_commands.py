@@ -26,6 +26,7 @@ EXEMPT_FILES = {
     "cli/commands/sharing/export.py": "for another machine",
 }
 PROSE = (
+    ", or `p2pmods nearby ",  # for another machine
     "p2pmods swarm join",  # typed on other machines
     "--trust-private` on a machine that stays",  # likewise
     "p2pmods join ",  # likewise

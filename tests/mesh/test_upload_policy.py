@@ -170,7 +170,7 @@ async def test_stored_files_are_not_revealed_over_a_vpn(pair: HostilePair) -> No
 
 async def test_teams_and_an_explicit_limit_allow_vpns(pair: HostilePair, monkeypatch: pytest.MonkeyPatch) -> None:
     addresses = select_addresses([ETHERNET, interface("tun0", InterfaceKind.VPN, "10.8.0.5/24")], "", 1)
-    monkeypatch.setattr("p2pmods.mesh.mesh.read_local_addresses", lambda _listen, _port: (addresses, 0))
+    monkeypatch.setattr("p2pmods.mesh.mesh.read_local_addresses", lambda *_: (addresses, 0))
     mesh = pair.mesh
     mesh._publish_addresses(mesh._read_local_addresses())
     assert mesh.policy.vpn_addresses == frozenset()

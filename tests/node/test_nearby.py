@@ -21,10 +21,9 @@ from p2pmods.node import nearby as nearby_module
 from p2pmods.node.control.nearby_report import nearby_advice
 from p2pmods.node.nearby import NearbyWatch
 from tests.mesh.private_swarms import OFFICE
+from tests.node.nearby_laptops import HOUR, laptop, start
 from tests.polling import wait_until
 
-PUBLIC_NODE = {"swarm": None, "sumdb": "sum.golang.org", "offline": True}
-HOUR = {"seconds": 3600}
 ROUTER, OTHER, VRRP = "a0:00:00:00:00:01", "a0:00:00:00:00:02", "00:00:5e:00:01:01"
 
 
@@ -35,15 +34,6 @@ def _real_interfaces(monkeypatch):
 
 def network(*gateways, subnet="192.168.1.0/24", interface="wlan0"):
     return Network(interface, frozenset(gateways), frozenset([subnet]))
-
-
-def laptop(world, name="node", **settings):
-    return world.node(name, **{**world.meshed(), **PUBLIC_NODE, **settings})
-
-
-async def start(node, **body):
-    await node.control("DELETE", "swarms/public")
-    return await node.control("POST", "nearby", {**HOUR, **body})
 
 
 async def saved(node):

@@ -23,7 +23,7 @@ def port_after_joining(request, world, tmp_path, monkeypatch):
     """Return a function that joins OFFICE on a stopped node, and returns the port. It binds no socket."""
     opened = []
 
-    def fake_open(_host, port):
+    def fake_open(_host, port, _device):
         opened.append(port)
         return bind_peer_port.Sockets(port, (), ())
 

@@ -32,8 +32,8 @@ from p2pmods.store.trust.evidence import Source, SourceKind
 from tests import go_commands
 from tests.builds.projects.samples import QUICK, add_project, session_request, wait_summary, write_files
 from tests.mesh.private_swarms import OFFICE
-from tests.node.test_nearby import laptop
-from tests.node.test_nearby import start as start_nearby
+from tests.node.nearby_laptops import laptop
+from tests.node.nearby_laptops import start as start_nearby
 from tests.privacy import FixedPrivacy
 from tests.sources.upstream.vcs.failing_hosts import LoginHost
 from tests.sources.upstream.vcs.metered_host import LIB, MeteredHost

@@ -10,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.base.errors import MalformedData
+from p2pmods.mesh.messages import MAX_LISTED_CLIENTS, Clients, ListClients
 from p2pmods.protocol.directory.messages import (
     MAX_AGE,
     MAX_AVOIDED,
@@ -63,6 +64,8 @@ RECORD = bytes(MAX_RECORD)
 NAME = "x" * MAX_NAME
 
 LARGEST = [
+    ListClients(),
+    Clients((NODE,) * MAX_LISTED_CLIENTS),
     Claim(NAME, CAN_VERIFY, RECORD, (NODE,) * MAX_AVOIDED, bytes(16), True, NODE),
     Providers((HOLDER,) * MAX_HOLDERS, (RECORD,) * MAX_HOLDERS),
     Wait(DOWNLOAD, True, RECORD),
