@@ -11,6 +11,7 @@ hooks:
   - mkdocs_hook.py  # makes README.md the home page
 nav:
   - getting-started.md
+  - how-it-works.md
   - faq.md
   - teams.md
   - offline.md
@@ -28,9 +29,7 @@ nav:
       - reference/commands.md
       - reference/settings.md
       - reference/interfaces.md
-      - reference/service.md
       - reference/projects.md
-      - reference/membership.md
       - reference/upgrading.md
 not_in_nav: |
   /index.md

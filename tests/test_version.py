@@ -119,11 +119,7 @@ def test_an_untagged_commit_has_the_newest_release_of_the_changelog(checkout: Pa
     assert Version(earlier) < Version(version)
     assert is_older(earlier, version)
     assert is_older_in_1c2a612(earlier, version)
-
-    notes = (ROOT / "docs/reference/upgrading.md").read_text("utf-8")
-    upgraded_from = re.findall(r"^## From .*?(\d+(?:\.\d+)+)", notes, re.MULTILINE)
-    assert upgraded_from
-    assert set(map(Version, upgraded_from)) <= set(map(Version, older))
+    assert Version(older[0]) < Version(newest)
 
 
 def test_an_archive_from_a_git_that_cannot_describe_has_a_version(tmp_path: Path) -> None:

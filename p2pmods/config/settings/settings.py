@@ -134,7 +134,7 @@ class Config:
         default=f"{values.DEFAULT_HOST}:{values.DEFAULT_PORT}",
         option=Flag("--listen", "HOST:PORT", "Serve the module proxy on this address.", "127.0.0.1:3070"),
         unset="`127.0.0.1:3070`. If that port is in use, or the machine has [other "
-        "users](service.md#several-users-on-one-machine), the node picks a free port and saves it in "
+        "users](../node.md#several-users-on-one-machine), the node picks a free port and saves it in "
         "`DATA/listen.port`. A temporary node that `run` or `get` starts uses any free port",
         meaning="The node serves the module proxy and the dashboard on this `HOST:PORT`. Port 0 picks a free port. "
         "An address other than loopback requires `allow_remote`, and clients then need a token unless "
@@ -382,7 +382,7 @@ class Config:
         unset="none",
         meaning="The node connects to these peers at startup and learns about other peers from them. Each entry is "
         "`HOST` or `HOST:PORT`, and the default port is 3071; a team then tries 3072 too. Use this [where mDNS does "
-        "not reach](../teams.md#firewalls-subnets-and-vpns).",
+        "not reach](../teams.md#work-from-home).",
     )
     mdns: bool = setting(
         values.parse_bool,
@@ -464,7 +464,7 @@ class Config:
             "auto, at most 10GB (100GB for a seed)",
         ),
         unset="`auto`: 10 GB or 10% of the file system, whichever is smaller; for a seed, 100 GB or 50%",
-        meaning="The node [evicts modules](../node.md#disk-space) to keep its cache within this limit. The value "
+        meaning="The node [evicts modules](../costs.md#disk-space) to keep its cache within this limit. The value "
         "is a size of at least `1GB`, such as `20GB`, `15GiB` or `15Gi`, a share of the file system from `1%` to "
         "`100%`, or `off` for no limit.",
     )

@@ -1,4 +1,4 @@
-"""Replay the FAQ's steps for GitHub Actions as shell commands, before and during an outage of every host."""
+"""Replay the manual's steps for GitHub Actions as shell commands, before and during an outage of every host."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ pytest.importorskip("pip")
 pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.go, pytest.mark.posix("bash")]
 
 ROOT = Path(__file__).parents[4]
-FAQ = (ROOT / "docs" / "faq.md").read_text("utf-8")
-SECTION = FAQ.partition("### How do I use GitHub Actions")[2].partition("\n#")[0]
+PAGE = (ROOT / "docs" / "ci.md").read_text("utf-8")
+SECTION = PAGE.partition("### Cache modules between jobs")[2].partition("\n#")[0]
 # Unlike pipx, this takes the dependencies from the running Python, so it needs no package index.
 _PIPX = f"""#!/bin/sh -e
 pip install --quiet --no-deps --no-compile --target "$HOME/site" "$2"
