@@ -59,6 +59,8 @@ if TYPE_CHECKING:
     from p2pmods.proxy.fetch.request import FetchRequest
 
 _FINAL_ERRORS: Final = (PolicyRefusal, Abandoned)
+# A head start in seconds for an attempt with its own deadline. An infinite one would also wait for earlier attempts.
+_UNTIL_IT_ENDS: Final = 60.0
 
 SourceTable = Iterator[Attempt[SourceOutcome]]
 
@@ -107,7 +109,7 @@ def default_sources(search: Search) -> SourceTable:
     yield _source(search.swarm.home, is_fail_fast=True, head_start=home_head_start)
     yield _source(search.optional.file, head_start=home_head_start)
     yield _source(search.upstream.file, is_fail_fast=True, head_start=head_start)
-    yield _source(search.swarm.wait_for_peers)
+    yield _source(search.swarm.wait_for_peers, head_start=_UNTIL_IT_ENDS)
     yield _source(search.blind_lookup, is_fail_fast=True, head_start=head_start)
     yield _source(search.swarm.providers, is_fail_fast=True)
     yield _source(search.swarm.neighbors)
