@@ -210,6 +210,8 @@ class Prover:
         if not self.needs_proof(key):
             return []
         proof = self._sumdb.cached_proof(key.module)
+        if proof is None and not self._must_wait(key) and self._privacy.is_only_suspected(key.module.path):
+            self.start(key.module)  # Its lookup could not start with the download, so a burst must not defer it too.
         urgent = is_required or is_toolchain(key.module.path)
         if proof is None and (urgent or not self._defers_lookup(key)):
             with (
